@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
-/// Asks the checkout's own repository. Unpacked sources may lie inside an unrelated one.
+/// Runs git on this checkout's own repository. Unpacked sources may lie inside an unrelated one.
 fn git(arguments: &[&str]) -> Option<String> {
     let mut git = Command::new("git");
     git.arg("--git-dir=../.git").args(arguments);

@@ -1,4 +1,4 @@
-//! Lists the files of `web/`, so that the program holds every one of them.
+//! Lists the files of `web/`, so that all of them are embedded in the binary.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};

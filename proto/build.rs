@@ -89,10 +89,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut config = tonic_prost_build::configure()
         .build_transport(false)
         .bytes(".")
-        // Maps in a fixed order, as everything whose order a decision could see.
+        // Maps have a fixed order, like every collection whose order could affect a decision.
         .btree_map(".")
         .message_attribute("allot.v1.UsageAccount", "#[derive(PartialOrd, Ord)]")
-        // Rare, and large: masters hold and move tasks and resources by the hundred thousand.
+        // These fields are rare and large, and masters store and move hundreds of thousands of
+        // tasks and resources.
         .boxed(".allot.v1.Launch.group_executor")
         .boxed(".allot.v1.Register.host")
         .boxed(".allot.v1.AgentMessage.message.host")
@@ -118,7 +119,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".mesos.v1.Volume.Source.docker_volume")
         .boxed(".mesos.v1.Offer.Operation.grow_volume")
         .boxed(".mesos.v1.Offer.Operation.shrink_volume")
-        // Most calls and events are of single tasks.
+        // Most calls and events concern single tasks.
         .boxed(".mesos.v1.scheduler.Call.subscribe")
         .boxed(".mesos.v1.scheduler.Call.accept_inverse_offers")
         .boxed(".mesos.v1.scheduler.Call.decline_inverse_offers")
@@ -155,7 +156,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     ] {
         config = config.type_attribute(format!("allot.v1.{name}"), "#[non_exhaustive]");
     }
-    // For programs that ask for it; people see what is made of it.
+    // The spec is for programs that request it. Users see the fields derived from it.
     config = config
         .boxed(".allot.v1.JobView.spec")
         .field_attribute("allot.v1.JobView.spec", "#[serde(skip)]")
@@ -167,7 +168,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// What `json` reflects on: the descriptors without their comments.
+/// Writes the descriptors, without their comments, for reflection in the `json` module.
 fn embed(descriptors: &prost_types::FileDescriptorSet) -> Result<(), Box<dyn std::error::Error>> {
     let mut bare = descriptors.clone();
     for file in &mut bare.file {

@@ -1,9 +1,10 @@
-//! What a thousand idle tasks cost, how fast they come and go, and how soon a killed agent knows
-//! them again; then the promise itself: 200 random `kill -9` during 5,000 short tasks.
+//! Measures the cost of 1,000 idle tasks, how fast they start and stop, and how soon a killed agent
+//! recovers them. Then tests recovery with 200 random `kill -9` during 5,000 short tasks.
 //!
-//! `cargo bench -p allotment-agent --bench recovery [-- tasks|kills]`. A master stands in (see
-//! `tests/support`); the agent is a process of its own. Needs root for isolation, and wants an
-//! otherwise idle machine; prints the load it found and each target beside what it measured.
+//! `cargo bench -p allotment-agent --bench recovery [--
+//! tasks|kills]`. The master is a fake (see `tests/support`), and the agent is a separate process.
+//! Needs root for isolation and an otherwise idle machine. Prints the load it found, and each
+//! target beside the measurement.
 
 #![allow(
     clippy::unwrap_used,
@@ -26,7 +27,7 @@ use allotment_types::Random;
 use support::apart::Apart;
 use support::{Mode, modes, program, shell};
 
-/// As in `allot`, so that what is measured is what ships.
+/// The same allocator as in `allot`, so that the benchmark matches the shipped binary.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -134,7 +135,7 @@ async fn thousand(mode: Mode) {
     );
 }
 
-/// What the agent's metrics say.
+/// The recovery time that the agent's metrics report.
 fn recovering(url: &str) -> f64 {
     let address = url.trim_start_matches("http://");
     let mut connection = std::net::TcpStream::connect(address).unwrap();
@@ -158,7 +159,7 @@ async fn kills(mode: Mode) {
     let begun = Instant::now();
     let mut kill_at = 0;
     while ends.len() < N_SHORT {
-        // However fast tasks end, kills come among them all.
+        // Spread the kills over all tasks, however fast the tasks finish.
         let share = (n_kills + 1) * N_SHORT / N_KILLS;
         let until = (ends.len() + WINDOW).min(share).min(N_SHORT);
         if until > launched {
@@ -166,7 +167,7 @@ async fn kills(mode: Mode) {
             launched = until;
         }
         if n_kills < N_KILLS && ends.len() >= kill_at {
-            // At any instant of what this launch sets in motion.
+            // Kill at a random point during the launch.
             tokio::time::sleep(Duration::from_micros(random.below(60_000))).await;
             n_kills += 1;
             kill_at = n_kills * N_SHORT / (N_KILLS + 1);
@@ -181,7 +182,7 @@ async fn kills(mode: Mode) {
             let missing = ids.filter(|(_, id)| !known.contains(id) && !ends.contains_key(id));
             let missing: Vec<(usize, String)> = missing.collect();
             for (_, id) in &missing {
-                // What died on its way to the agent left no trace there.
+                // A launch that was lost on its way to the agent left no trace there.
                 assert!(
                     !heard_of.contains(id) && !c.sandbox(id).exists(),
                     "{id} is forgotten"

@@ -1,6 +1,6 @@
-//! One task after the other, from the master's word to the update about its end.
+//! One task at a time, from the master's launch message to the terminal update.
 //!
-//! `cargo bench -p allotment-agent --bench single`; `launch` measures many at a time.
+//! `cargo bench -p allotment-agent --bench single`. `launch` measures many at a time.
 
 #![allow(
     clippy::unwrap_used,

@@ -1,11 +1,11 @@
-//! The one place of the agent that reads a clock.
+//! The only place where the agent reads a clock.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use allotment_types::Timestamp;
 use nix::time::{ClockId, clock_gettime};
 
-/// Now.
+/// The current wall-clock time.
 #[expect(
     clippy::disallowed_methods,
     reason = "the edge tells the core the time"
@@ -14,7 +14,7 @@ pub(crate) fn now() -> Timestamp {
     of(SystemTime::now())
 }
 
-/// The same instant as the core counts it.
+/// Converts a system time to the core's timestamp.
 pub(crate) fn of(time: SystemTime) -> Timestamp {
     Timestamp::ZERO + time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO)
 }

@@ -1,4 +1,4 @@
-//! What an operator may set on an agent.
+//! The agent's configuration.
 
 use std::ffi::OsString;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -19,8 +19,10 @@ use super::lifecycle::{Lifecycle, RelayMode};
 use super::offered::UnusableDiskError;
 use super::provisioning::ProvisionSettings;
 
-/// Settings of one agent. [`Config::default`] serves on 127.0.0.1:5051, looks for a master on
-/// 127.0.0.1:5050, offers what the machine has and keeps everything in `./allot-agent`.
+/// The settings of one agent.
+///
+/// [`Config::default`] serves on 127.0.0.1:5051, looks for a master on 127.0.0.1:5050, offers the
+/// machine's resources and stores everything in `./allot-agent`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Config {
     /// The address and port to serve on; port 0 takes a free one.
@@ -30,20 +32,20 @@ pub struct Config {
     /// The name or address under which others reach this agent; `None`: the listening address,
     /// or the host name when that is `0.0.0.0` or `::`.
     pub advertise: Option<String>,
-    /// Where masters serve, `http://host:port` each; tried in turn.
+    /// The masters' addresses, each `http://host:port`. They are tried in turn.
     pub masters: Vec<String>,
-    /// The folder of sandboxes and of what the agent remembers. Created when missing; one agent at a time
-    /// may use it.
+    /// The directory for sandboxes and the agent's persisted state. Created when missing; only one
+    /// agent at a time may use it.
     pub work_dir: PathBuf,
-    /// What to offer. Omitted kinds are the machine's cores, memory and disk, and ports 31000 to
-    /// 32000.
+    /// The resources to offer. Omitted kinds default to the machine's cores, memory and disk, and
+    /// ports 31000 to 32000.
     pub resources: crate::Declared,
     /// Offer allocated but unused CPU as revocable; `None`: off.
     pub oversubscription: Option<Oversubscription>,
-    /// What frameworks may choose by, such as `rack:r7; gpu:a100`.
+    /// The attributes by which frameworks can select agents, such as `rack:r7; gpu:a100`.
     pub attributes: Attributes,
-    /// The region and zone it stands in, when they are known; frameworks that are not region-aware
-    /// are not offered agents of another region than the master's.
+    /// The agent's region and zone, if known. Frameworks that are not region-aware are not offered
+    /// agents outside the master's region.
     pub domain: Option<FaultDomain>,
     /// How tasks are isolated.
     pub isolation: Isolation,
@@ -54,16 +56,16 @@ pub struct Config {
     pub switch_user: bool,
     /// The most processes and threads one task may have, where pids are isolated.
     pub pids_max: u64,
-    /// What single isolators are told.
+    /// The settings of individual isolators.
     pub isolators: IsolatorSettings,
     /// The time between SIGTERM and SIGKILL for tasks without a kill policy (Mesos: 5 s).
     pub kill_grace: Duration,
-    /// How long the sandbox of an ended task is kept (Mesos: a week).
+    /// How long the sandbox of a terminated task is kept (Mesos: a week).
     pub gc_delay: Duration,
-    /// The part of the disk that is to stay free: the fuller it is, the earlier sandboxes go
-    /// (Mesos' `--gc_disk_headroom`).
+    /// The fraction of the disk to keep free: the fuller the disk, the earlier sandboxes are
+    /// removed (Mesos' `--gc_disk_headroom`).
     pub gc_disk_headroom: f64,
-    /// How often the disk is looked at (Mesos' `--disk_watch_interval`).
+    /// How often disk usage is checked (Mesos' `--disk_watch_interval`).
     pub disk_watch_interval: Duration,
     /// Offers pause while fewer bytes are free on the work directory's disk. `None`: 64 MiB, or 2 %
     /// of a smaller disk.
@@ -78,34 +80,38 @@ pub struct Config {
     pub reconnect_min: Duration,
     /// The longest wait before connecting again to a master.
     pub reconnect_max: Duration,
-    /// Tasks go on when their agent ends, however it ends, and the next agent on the same work
-    /// folder takes them up again (Mesos' checkpointing, for every framework). Otherwise they end
-    /// with it.
+    /// Whether tasks survive any exit of the agent and are recovered by the next agent on the same
+    /// work directory.
+    ///
+    /// This is Mesos' checkpointing, for every framework. Otherwise tasks are killed with the
+    /// agent.
     pub tasks_outlive_agent: bool,
-    /// When it leaves the cluster by itself.
+    /// When the agent leaves the cluster by itself.
     pub lifecycle: Lifecycle,
-    /// Whether it is reached through the master; `None`: `Never` on loopback, otherwise `Auto`.
+    /// Whether clients reach the agent through the master; `None`: `Never` on loopback, otherwise
+    /// `Auto`.
     pub relay: Option<RelayMode>,
-    /// Bytes after which the stdout or stderr of a task is put aside as `stdout.1` and another
-    /// begun; `None`: they grow as they will, as with Mesos' default. Tasks may say otherwise
-    /// ([`super::core::logs`]).
+    /// The size in bytes at which a task's stdout or stderr is rotated to `stdout.1`; `None`:
+    /// unlimited, as in Mesos by default. Tasks can override it ([`super::core::logs`]).
     pub log_size_max: Option<u64>,
-    /// How many files that were put aside are kept of each.
+    /// How many rotated files are kept for each stream.
     pub log_files_max: u32,
     /// How long a custom executor may take from its start to its first SUBSCRIBE (Mesos: 1 min).
     pub executor_registration_timeout: Duration,
-    /// How long a custom executor may take to subscribe again to an agent that was started anew
-    /// (Mesos: 2 s).
+    /// How long a custom executor may take to resubscribe after an agent restart (Mesos: 2 s).
     pub executor_reregistration_timeout: Duration,
-    /// How long a custom executor has to exit after SHUTDOWN, unless it says otherwise (Mesos:
-    /// 5 s).
+    /// How long a custom executor has to exit after SHUTDOWN, unless it specifies its own grace
+    /// period (Mesos: 5 s).
     pub executor_shutdown_grace: Duration,
     /// How long a custom executor may be without an agent (Mesos' `--recovery_timeout`: 15 min).
     pub recovery_timeout: Duration,
-    /// Custom executors prove who they are with the token in their environment. Off, for
-    /// executors that know of none, any task on this machine may speak for any executor.
+    /// Whether custom executors must authenticate with the token in their environment.
+    ///
+    /// Turn it off for executors that do not support tokens. Any task on this machine can then
+    /// impersonate any executor.
     pub authenticate_http_executors: bool,
-    /// What it shows others, and whom it believes; none: everything is in the clear.
+    /// The agent's own credentials and the parties it trusts. With none, all traffic is plaintext
+    /// and unauthenticated.
     pub credentials: Credentials,
 }
 
@@ -114,21 +120,22 @@ pub struct Config {
 pub struct LauncherCommand {
     /// The program; `/proc/self/exe` is the running binary itself.
     pub program: PathBuf,
-    /// Its first arguments: with `--socket-fd N` behind them it calls [`super::launcher_main`], with
-    /// `--unpack` and more [`super::unpack_main`].
+    /// The leading arguments. Followed by `--socket-fd N` they must call [`super::launcher_main`];
+    /// followed by `--unpack` and its arguments, [`super::unpack_main`].
     pub args: Vec<String>,
 }
 
 impl LauncherCommand {
-    /// Whether an agent of this user can run container images here. Blocks.
+    /// Checks whether an agent of the current user can run container images on this machine.
+    /// Blocks.
     ///
     /// # Errors
-    /// Why not, as a clause.
+    /// The reason why it cannot, as a clause.
     pub fn gives_images(&self) -> Result<(), UnpackerError> {
         self.unpacker().is_ready()
     }
 
-    /// Who unpacks images for this process.
+    /// The image unpacker for this process.
     pub(crate) fn unpacker(&self) -> Unpacker {
         if nix::unistd::geteuid().is_root() {
             return Unpacker::Own;
@@ -148,13 +155,13 @@ impl Default for LauncherCommand {
     }
 }
 
-/// Why settings do not go together.
+/// An invalid setting or combination of settings.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// Something that must not be zero.
+    /// A setting that must not be zero is zero.
     #[error("{name} is 0; give it a value such as {example}")]
     Zero {
-        /// Which setting.
+        /// The setting's name.
         name: &'static str,
         /// A sensible value.
         example: &'static str,
@@ -171,26 +178,26 @@ pub enum ConfigError {
         /// Its value.
         larger: Duration,
     },
-    /// No part of a whole.
+    /// `gc_disk_headroom` is not between 0 and 1.
     #[error(
         "gc_disk_headroom is {value}; give a fraction of the disk between 0 and 1, such as 0.1"
     )]
     Headroom {
-        /// What was given.
+        /// The configured value.
         value: f64,
     },
-    /// Nobody to register with.
+    /// No master is configured.
     #[error("no master is configured; specify at least one, such as http://127.0.0.1:5050")]
     NoMaster,
-    /// A name that cannot be one.
+    /// A host name is invalid.
     #[error(
         "{name} is {given:?}, which is not a valid host name; give one such as {example}, or \
          omit it"
     )]
     Host {
-        /// Which setting.
+        /// The setting's name.
         name: &'static str,
-        /// What was given.
+        /// The configured value.
         given: String,
         /// A sensible value.
         example: &'static str,
@@ -198,16 +205,16 @@ pub enum ConfigError {
     /// A PATH or MOUNT disk that cannot be used.
     #[error("resources: {0}")]
     Disk(UnusableDiskError),
-    /// No folder at all.
+    /// The work directory is an empty path.
     #[error("work_dir is empty; specify a directory, or omit it")]
     Folder,
-    /// A master's address that cannot be one.
+    /// A master's address is invalid.
     #[error(
         "master address {address:?} is not of the form http://host:port; write for example \
          http://10.0.0.1:5050"
     )]
     MasterAddress {
-        /// What was given.
+        /// The configured address.
         address: String,
     },
     /// An attribute that the agent sets itself.
@@ -262,16 +269,16 @@ impl Default for Config {
 }
 
 impl Config {
-    /// The attribute that tells how tasks are isolated.
+    /// The attribute that reports how tasks are isolated.
     pub const ISOLATION_ATTRIBUTE: &'static str = "isolation";
 
     /// The attribute that describes the host's processor, distribution and software.
     pub const PLATFORM_ATTRIBUTE: &'static str = "allot.platform";
 
-    /// Reads a bound of logs, such as `10MB` (1024-fold steps, as in Mesos).
+    /// Parses a log size limit such as `10MB` (units are powers of 1024, as in Mesos).
     ///
     /// # Errors
-    /// What is wrong with it, as a clause.
+    /// The reason why the text is invalid, as a clause.
     pub fn log_size(text: &str) -> Result<u64, LogSizeError> {
         super::core::logs::size(text)?.ok_or(LogSizeError::Unlimited)
     }
@@ -391,7 +398,7 @@ impl Config {
     }
 }
 
-/// An IPv6 address, in brackets or not.
+/// Parses an IPv6 address, with or without brackets.
 pub(crate) fn address_v6(name: &str) -> Option<Ipv6Addr> {
     let inner = name.strip_prefix('[').and_then(|n| n.strip_suffix(']'));
     inner.unwrap_or(name).parse().ok()

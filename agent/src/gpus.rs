@@ -1,10 +1,11 @@
-//! `gpus:auto`: as many GPUs as the machine has devices for, or as the agent's batch job has.
+//! `gpus:auto`: the number of GPU devices on the machine, or of GPUs in the agent's batch job.
 //!
-//! Never by default: an agent with GPUs is offered only to frameworks that say they know of them.
+//! This is never the default, because an agent with GPUs is offered only to frameworks that declare
+//! GPU support.
 
 use std::path::Path;
 
-/// Resources in text form, with a number in the place of `auto`.
+/// Replaces `gpus:auto` in a resource text with the detected number.
 pub(crate) fn counted(text: &str, dev: &Path) -> String {
     let parts = text.split(';').map(|part| match part.split_once(':') {
         Some((name, value))

@@ -1,6 +1,6 @@
-//! How tasks are isolated: the isolators by name, and which an operator wants.
+//! Task isolation: the isolators' names and the operator's selection.
 //!
-//! Names follow Mesos' `--isolation` wherever it has one. What each does is in
+//! Names follow Mesos' `--isolation` where it has an equivalent. The implementations are in
 //! `containerizer/isolators`.
 
 use std::collections::BTreeSet;
@@ -15,45 +15,45 @@ pub(crate) use allotment_images::capabilities::capability_names;
 /// One isolator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Isolator {
-    /// A part of contended cores, and a ceiling for tasks that ask for one.
+    /// A share of contended cores, and a hard limit for tasks that request one.
     CgroupsCpu,
-    /// A limit of memory.
+    /// A memory limit.
     CgroupsMem,
-    /// A limit of processes and threads.
+    /// A limit on processes and threads.
     CgroupsPids,
-    /// Whole cores of their own for tasks that ask for whole cores.
+    /// Exclusive cores for tasks that request whole cores.
     CgroupsCpuset,
-    /// A part of contended disks.
+    /// A share of contended disk I/O.
     CgroupsBlkio,
-    /// Processes are stopped before they are killed, so that none forks away.
+    /// Freezes processes before killing them, so that none escapes by forking.
     CgroupsFreezer,
-    /// Own process numbers.
+    /// A private PID namespace.
     NamespacesPid,
-    /// Own System V IPC and POSIX message queues.
+    /// Private System V IPC and POSIX message queues.
     NamespacesIpc,
-    /// Own host name.
+    /// A private host name.
     NamespacesUts,
-    /// Own mounts: own `/proc` and `/tmp`, read-only kernel settings.
+    /// A private mount namespace: private `/proc` and `/tmp`, read-only kernel settings.
     FilesystemLinux,
     /// Only harmless devices in `/dev`.
     LinuxDevices,
-    /// Root's powers cut down.
+    /// Restricts root's capabilities.
     LinuxCapabilities,
-    /// No program gives more rights than the task has.
+    /// Executing a program cannot grant the task more privileges.
     LinuxNnp,
-    /// System calls that tasks have no business with are refused.
+    /// Rejects system calls that tasks do not need.
     LinuxSeccomp,
-    /// `setrlimit` as the task asks.
+    /// Applies the `setrlimit` limits that the task requests.
     PosixRlimits,
-    /// Folders of the agent's machine in the sandbox.
+    /// Mounts host directories into the sandbox.
     VolumeHostPath,
-    /// Folders of the sandbox at other places.
+    /// Mounts sandbox directories at other paths.
     VolumeSandboxPath,
-    /// A limit of what the sandbox holds.
+    /// A limit on the sandbox's disk usage.
     DiskDu,
 }
 
-/// A name that stands for several isolators.
+/// Group names, each of which selects several isolators.
 const GROUPS: [(&str, &[Isolator]); 4] = [
     (
         "cgroups",
@@ -88,7 +88,7 @@ const GROUPS: [(&str, &[Isolator]); 4] = [
 ];
 
 impl Isolator {
-    /// Every isolator, in the order in which they are named.
+    /// Every isolator, in display order.
     pub const ALL: [Self; 18] = [
         Self::CgroupsCpu,
         Self::CgroupsMem,
@@ -110,7 +110,7 @@ impl Isolator {
         Self::DiskDu,
     ];
 
-    /// As written in settings and attributes.
+    /// The name used in settings and attributes.
     pub const fn name(self) -> &'static str {
         match self {
             Self::CgroupsCpu => "cgroups/cpu",
@@ -134,8 +134,10 @@ impl Isolator {
         }
     }
 
-    /// Whether `auto` includes it. Left out is what costs every launch and serves few: whole
-    /// cores, disk weights, and the freezer, which pid namespaces make needless.
+    /// Whether `auto` includes this isolator.
+    ///
+    /// It omits those that slow every launch and benefit few tasks: exclusive cores, disk weights,
+    /// and the freezer, which PID namespaces make unnecessary.
     pub const fn is_default(self) -> bool {
         !matches!(
             self,
@@ -143,8 +145,8 @@ impl Isolator {
         )
     }
 
-    /// Whose absence a person must hear of at every start: without these a task can take its
-    /// neighbours' share or see and touch their processes.
+    /// Whether the agent must warn at every start if this isolator is missing. Without it, a task
+    /// can take other tasks' resources or see and signal their processes.
     pub const fn is_essential(self) -> bool {
         matches!(
             self,
@@ -156,7 +158,7 @@ impl Isolator {
         )
     }
 
-    /// Why a task cannot have what it asks for where this is not active.
+    /// The error message for a task that requests a feature of this isolator while it is inactive.
     pub(crate) fn lacks(self, wish: &str) -> String {
         format!(
             "the task asks for {wish}, but this agent runs without the isolator {self}; choose \
@@ -176,7 +178,7 @@ impl Isolator {
             .or_else(|| one().map(|isolator| vec![isolator]))
     }
 
-    /// A short text for a set of isolators: names, and group names where a group is whole.
+    /// A short text for a set of isolators. A complete group is shown by its group name.
     pub fn summary(isolators: &BTreeSet<Self>) -> String {
         let mut left = isolators.clone();
         let mut names = Vec::new();
@@ -211,27 +213,27 @@ impl fmt::Display for Isolator {
     }
 }
 
-/// Which isolators an operator wants.
+/// The operator's selection of isolators.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Isolation {
-    /// Every default one this machine can give; what it cannot is said once and shown as an
-    /// attribute.
+    /// Every default isolator that this machine supports. Unsupported ones are logged once and
+    /// shown in an attribute.
     #[default]
     Auto,
     /// Plain processes.
     None,
-    /// Exactly these; an agent that cannot give one of them does not start.
+    /// Exactly these isolators. The agent does not start if one is unavailable.
     Only(BTreeSet<Isolator>),
-    /// As `Auto`, but `more` must be had as well and `without` are left out.
+    /// Like `Auto`, but `more` are also required and `without` are excluded.
     Adjusted {
-        /// Must be had.
+        /// Required isolators.
         more: BTreeSet<Isolator>,
-        /// Are not wanted.
+        /// Excluded isolators.
         without: BTreeSet<Isolator>,
     },
 }
 
-/// Why a text names no isolation.
+/// An isolation setting contains an unknown name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "isolation {0:?} is unknown; write `auto`, `none` or a list such as cgroups,namespaces with \
@@ -241,7 +243,7 @@ pub enum Isolation {
 pub struct IsolationError(String);
 
 impl Isolation {
-    /// What to try to put up.
+    /// The isolators that the agent tries to enable.
     pub fn wanted(&self) -> BTreeSet<Isolator> {
         let defaults = || Isolator::ALL.into_iter().filter(|i| i.is_default());
         match self {
@@ -255,7 +257,7 @@ impl Isolation {
         }
     }
 
-    /// Whether the agent must not start without it.
+    /// Whether the agent must not start without `isolator`.
     pub fn insists_on(&self, isolator: Isolator) -> bool {
         match self {
             Self::Auto | Self::None => false,
@@ -315,20 +317,21 @@ impl fmt::Display for Isolation {
     }
 }
 
-/// What single isolators are told.
+/// The settings of individual isolators.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IsolatorSettings {
     /// The GPUs of the batch job that contains the agent, as CUDA names them. Empty: the host's.
     pub job_gpus: Vec<String>,
-    /// `cgroups/cpu`: make every task's request of cpus its ceiling, too (Mesos'
+    /// `cgroups/cpu`: make every task's CPU request its hard limit too (Mesos'
     /// `--cgroups_enable_cfs`).
     pub cgroups_enable_cfs: bool,
-    /// `volume/host_path`: folders below which tasks may mount paths of this machine.
+    /// `volume/host_path`: the host directories below which tasks may mount paths.
     pub host_path_volumes: Vec<String>,
-    /// `linux/capabilities`: what tasks may gain at most (Mesos' `--bounding_capabilities`).
+    /// `linux/capabilities`: the most capabilities that tasks may gain (Mesos'
+    /// `--bounding_capabilities`).
     pub bounding_capabilities: Capabilities,
-    /// `linux/capabilities`: what a task that asks for nothing starts with when it runs as root
-    /// (Mesos' `--effective_capabilities`).
+    /// `linux/capabilities`: the initial capabilities of a root task that requests none (Mesos'
+    /// `--effective_capabilities`).
     pub effective_capabilities: Capabilities,
     /// `linux/nnp`: let set-user-id programs and file capabilities work in images.
     pub allow_privilege_escalation: bool,
@@ -338,11 +341,11 @@ pub struct IsolatorSettings {
     pub allowed_devices: Vec<PathBuf>,
     /// `linux/devices`: directories with the CDI specifications of the host's GPUs. Later ones win.
     pub cdi_spec_dirs: Vec<PathBuf>,
-    /// `filesystem/linux`: give every container a `/tmp` of its own, which lies in its sandbox.
+    /// `filesystem/linux`: give every container a private `/tmp`, stored in its sandbox.
     pub own_tmp: bool,
     /// `disk/du`: how often the sandbox of a running task is measured (Mesos: 15 s).
     pub disk_watch_interval: Duration,
-    /// `disk/du`: end a task that holds more disk than it asked for.
+    /// `disk/du`: kill a task that uses more disk than it requested.
     pub enforce_disk_quota: bool,
 }
 

@@ -1,12 +1,12 @@
-//! The agent: runs tasks in isolated containers and reports on them.
+//! The agent: runs tasks in isolated containers and reports their status.
 //!
-//! - [`config`] and [`attributes`]: what an operator may set, with units and checks.
-//! - `offered`: what an operator tells it to offer; [`resources`].
-//! - `provisioning`: what an operator says of images and networks.
-//! - `lifecycle`: when it exits by itself, and whether it uses the master's relay.
-//! - `isolation`: the isolators by name, and which the operator wants.
+//! - [`config`] and [`attributes`]: the operator's settings, with units and validation.
+//! - `offered`: the resources that the agent is configured to offer; [`resources`].
+//! - `provisioning`: the settings for images and networks.
+//! - `lifecycle`: when the agent exits by itself, and whether it uses the master's relay.
+//! - `isolation`: the isolators by name, and the operator's selection.
 //! - `outcomes`: counts of successes and failures, for the metrics.
-//! - [`core`]: what is decided, without sockets, clocks or processes.
+//! - [`core`]: the decision logic, without sockets, clocks or processes.
 //! - [`containerizer`]: the launcher process and the containers; [`launcher_main`],
 //!   [`unpack_main`].
 //! - [`edge`]: sockets, disk and clock around the core; [`start`] and [`Running`].

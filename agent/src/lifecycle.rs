@@ -1,4 +1,4 @@
-//! Settings for agents that come and go: when they exit by themselves, and how they are reached.
+//! Settings for transient agents: when they exit by themselves, and how clients reach them.
 
 use std::str::FromStr;
 use std::time::Duration;

@@ -41,15 +41,16 @@ impl Declared {
         disks::check_roots(&self.resources, work_dir)
     }
 
-    /// The declared resources, plus what `available` has of the kinds that were not named.
+    /// The declared resources, plus the amounts in `available` of the kinds that were not named.
     pub fn completed(&self, available: &Resources) -> Resources {
         let omitted = available.filter(|name, _| !self.kinds.contains(name));
         self.resources.plus(&omitted)
     }
 
-    /// The total of an agent that restarts, had the total `before`, and whose tasks hold `held`.
+    /// The total for a restarting agent whose previous total was `before` and whose tasks hold
+    /// `held`.
     ///
-    /// What tasks wrote reduces the free disk that is detected. Where tasks, reservations or volumes
+    /// Data that tasks wrote reduces the detected free disk. If tasks, reservations or volumes
     /// would no longer fit, the omitted kinds keep their earlier amounts.
     pub(crate) fn resumed(
         &self,
@@ -63,7 +64,8 @@ impl Declared {
         {
             return now;
         }
-        // A custom kind that was dropped from the flag is gone, and recovery says what still uses it.
+        // A custom kind that was dropped from the flag is removed. Recovery reports anything that
+        // still uses it.
         let is_kept = |name: &Name| self.kinds.is_empty() || DETECTED.contains(name);
         let kept = before.declared().filter(|name, _| is_kept(name));
         let new = detected.filter(|name, _| kept.iter().all(|(known, ..)| known != name));
@@ -71,10 +73,10 @@ impl Declared {
     }
 }
 
-/// Reads `cpus:4;mem:16g`, a JSON list of Mesos' `Resource` messages, or `file:///path`.
+/// Parses `cpus:4;mem:16g`, a JSON list of Mesos' `Resource` messages, or `file:///path`.
 ///
 /// # Errors
-/// What is wrong with it and what was meant, as a sentence.
+/// A sentence that describes the mistake and suggests a correction.
 pub fn resources(setting: &str) -> Result<Declared, ResourcesFlagError> {
     let Some(path) = setting.trim().strip_prefix("file://") else {
         return read(setting);

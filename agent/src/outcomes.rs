@@ -1,4 +1,4 @@
-//! Counts of work that the edge does outside the core, for the metrics.
+//! Success and failure counters, for the metrics, of work that the edge does outside the core.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

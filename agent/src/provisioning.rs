@@ -1,4 +1,4 @@
-//! What an operator says of images and networks.
+//! The operator's settings for images and networks.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -17,23 +17,25 @@ use crate::fetcher::{self, FetcherSettings};
 pub struct ProvisionSettings {
     /// Docker's `config.json` with credentials for registries (Mesos' `--docker_config`).
     pub docker_config: Option<PathBuf>,
-    /// Registries, `host[:port]`, that speak HTTP without encryption, beside those on this machine.
+    /// Registries, `host[:port]`, that use plaintext HTTP, in addition to those on this machine.
     pub plain_http: Vec<String>,
-    /// Who is asked before a registry itself, in order.
+    /// For each registry, the mirrors to try first, in order.
     pub mirrors: BTreeMap<String, Vec<String>>,
-    /// Bytes that all images may have; beyond, those unused for longest go. Those in use stay.
+    /// The total size limit of all images, in bytes. Above it, the least recently used images are
+    /// removed. Images in use are kept.
     pub images_max: u64,
     /// The range that containers' addresses come from.
     pub network_pool: Subnet,
     /// Whether the agent takes part in the cluster network.
     pub cluster_network: bool,
-    /// Where other agents reach its tunnel; `None`: its advertised address, unless that is loopback.
+    /// The address at which other agents reach this agent's tunnel; `None`: its advertised address,
+    /// unless that is loopback.
     pub network_address: Option<Ipv4Addr>,
-    /// Where CNI configurations are (Mesos' `--network_cni_config_dir`).
+    /// The directory of CNI configurations (Mesos' `--network_cni_config_dir`).
     pub cni_config_dir: Option<PathBuf>,
-    /// Where CNI plugins are (Mesos' `--network_cni_plugins_dir`).
+    /// The directories of CNI plugins (Mesos' `--network_cni_plugins_dir`).
     pub cni_plugin_dirs: Vec<PathBuf>,
-    /// Where Docker's volume plugins are.
+    /// The locations of Docker's volume plugins.
     pub volume_plugins: PluginPlaces,
 }
 
@@ -67,7 +69,7 @@ impl Default for ProvisionSettings {
 }
 
 impl ProvisionSettings {
-    /// Asks registries what tags mean, as an agent with these settings would.
+    /// A resolver that looks up image tags in registries as an agent with these settings would.
     pub fn tags(&self, web: FetcherSettings) -> Tags {
         Tags::new(
             fetcher::web(web, allotment_security::Credentials::none()),

@@ -1,16 +1,16 @@
-//! The allocation module alone, on the workloads that Mesos' own was measured with.
+//! The allocation module alone, on the workloads that Mesos' allocator was measured with.
 //!
-//! The workloads are those under which Mesos' allocator was measured (master c1b42f79, -O2, one
-//! thread of a 2-vCPU EPYC guest), number for number: agents, frameworks, roles, what is declined
-//! and for how long. Each runs in a process of its own on one thread, so that its memory is its
-//! own; wall and thread CPU time are both printed, as the smallest and the median of its samples.
-//! A peer's number was measured on that machine class and not in the same run.
+//! The workloads match those measurements (master c1b42f79, -O2, one thread of a 2-vCPU EPYC guest)
+//! exactly: agents, frameworks, roles, what is declined and for how long. Each runs on one thread
+//! in its own process, so that its memory is measured separately. Wall and thread CPU time are both
+//! printed, as the minimum and the median of the samples. A peer's number was measured on that
+//! machine class, not in the same run.
 //!
 //! - [`cluster`]: agents and frameworks of those shapes.
 //! - [`timing`]: samples, resident memory.
 //! - [`cycles`]: full cycles, nothing left, one agent freed.
 //! - [`declines`]: filters for all pairs.
-//! - [`bound`]: the longest call of a round that must look at every pair in vain.
+//! - [`bound`]: the longest call of a round that examines every pair without allocating.
 //! - [`others`]: adding, quota, finishing frameworks, explanation, memory.
 //! - [`growth`]: the grid and its plot.
 
@@ -90,7 +90,7 @@ enum Workload {
     Growth,
 }
 
-/// Measures.
+/// Runs the benchmark.
 pub(crate) fn measure(args: &Args) -> anyhow::Result<()> {
     if args.here {
         let workload = args.workload.context("--here needs a workload")?;
@@ -138,12 +138,12 @@ fn run(workload: Workload, args: &Args) -> anyhow::Result<Vec<Number>> {
     }
 }
 
-/// A line for whoever waits.
+/// Prints a progress line.
 fn progress(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }
 
-/// Runs a workload in a child, whose memory is that of the workload.
+/// Runs a workload in a child process, to measure its memory separately.
 fn in_own_process(workload: Workload, args: &Args) -> anyhow::Result<Vec<Number>> {
     let name = workload
         .to_possible_value()

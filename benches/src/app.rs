@@ -1,4 +1,4 @@
-//! `POST /v2/apps` until the API says that the instance runs, on an idle cluster.
+//! The time from `POST /v2/apps` until the API reports the instance as running, on an idle cluster.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -21,16 +21,16 @@ pub(crate) struct Args {
     times: usize,
 }
 
-/// How often the API is asked whether the instance runs; the measured time is at most this late.
+/// The interval at which the API is polled, which bounds the measurement error.
 const POLL: Duration = Duration::from_millis(1);
 
-/// An app that does not run by then never will.
+/// An app that is not running after this time is considered failed.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The longest that [`poll`] waits.
 const POLL_PATIENCE: Duration = Duration::from_secs(120);
 
-/// The command of an instance that only exists.
+/// The command of an instance that does nothing.
 pub(crate) const SLEEP: [&str; 2] = ["/bin/sleep", "1000"];
 
 impl Default for Args {
@@ -39,7 +39,7 @@ impl Default for Args {
     }
 }
 
-/// Measures.
+/// Runs the benchmark.
 pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     let mut numbers = Vec::new();
     for isolation in ["none", "auto"] {
@@ -110,7 +110,8 @@ fn address(cluster: &Cluster) -> anyhow::Result<String> {
         .to_owned())
 }
 
-/// Starts an app of `count` sleeping instances; the time from the request until all of them run.
+/// Starts an app of `count` sleeping instances, and returns the time from the request until all of
+/// them run.
 pub(crate) fn start_sleepers(cluster: &Cluster, count: usize) -> anyhow::Result<Duration> {
     let address = address(cluster)?;
     let app = json!({

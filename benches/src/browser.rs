@@ -1,4 +1,4 @@
-//! A headless Chromium with one tab, driven over its DevTools pipe. It reaches this machine alone.
+//! A headless Chromium with one tab, driven over its DevTools pipe. It can reach only this machine.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::fd::OwnedFd;
@@ -14,30 +14,30 @@ use serde_json::{Value, json};
 
 use crate::clock;
 
-/// Only what fails waits this long.
+/// Only a failing wait takes this long.
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// The browser; it ends when this is dropped.
+/// The browser, which is killed when this is dropped.
 #[derive(Debug)]
 pub struct Browser {
     process: Child,
     pipe: BufReader<UnixStream>,
     session: Value,
     calls: u64,
-    /// Exceptions, and what the Content-Security-Policy refused.
+    /// Exceptions and Content-Security-Policy violations.
     pub complaints: Vec<String>,
-    /// The address of every request.
+    /// The URL of every request.
     pub requests: Vec<String>,
-    /// What the answers took on the wire.
+    /// The total size of the responses on the wire.
     pub bytes: f64,
     _profile: tempfile::TempDir,
 }
 
 impl Browser {
-    /// Starts `chromium`, or what the variable `CHROMIUM` names.
+    /// Starts `chromium`, or the program that the variable `CHROMIUM` names.
     ///
     /// # Errors
-    /// There is none.
+    /// Fails if there is no such program.
     pub fn start() -> anyhow::Result<Self> {
         let profile = tempfile::tempdir()?;
         let (ours, theirs) = UnixStream::pair()?;
@@ -81,10 +81,10 @@ impl Browser {
         Ok(browser)
     }
 
-    /// One call of the DevTools protocol.
+    /// Makes one call of the DevTools protocol.
     ///
     /// # Errors
-    /// The browser refuses, or is gone.
+    /// Fails if the browser rejects the call or has exited.
     pub fn call(&mut self, method: &str, params: Value) -> anyhow::Result<Value> {
         self.calls += 1;
         let mut call = json!({ "id": self.calls, "method": method, "params": params });
@@ -113,7 +113,7 @@ impl Browser {
     fn note(&mut self, event: &str, said: &Value) {
         match event {
             "Runtime.exceptionThrown" => self.complaints.push(said.to_string()),
-            // A refusal is an answer like another.
+            // An HTTP error status is an ordinary response.
             "Log.entryAdded"
                 if said["entry"]["level"] == "error" && said["entry"]["source"] != "network" =>
             {
@@ -130,7 +130,7 @@ impl Browser {
         }
     }
 
-    /// Goes to an address.
+    /// Navigates to a URL.
     ///
     /// # Errors
     /// As [`Self::call`].
@@ -138,10 +138,10 @@ impl Browser {
         self.call("Page.navigate", json!({ "url": url })).map(drop)
     }
 
-    /// The value of an expression in the page, awaited.
+    /// Evaluates an expression in the page, and awaits its value.
     ///
     /// # Errors
-    /// It throws.
+    /// Fails if the expression throws.
     pub fn evaluate(&mut self, expression: &str) -> anyhow::Result<Value> {
         let asked =
             json!({ "expression": expression, "returnByValue": true, "awaitPromise": true });
@@ -150,14 +150,14 @@ impl Browser {
         Ok(answer["result"]["value"].take())
     }
 
-    /// Waits until an expression has a value other than nothing and `false`.
+    /// Waits until an expression has a value other than null or `false`.
     ///
     /// # Errors
-    /// It never has; with what the page says instead.
+    /// Fails on timeout, with the page's text.
     pub fn until(&mut self, expression: &str) -> anyhow::Result<Value> {
         let begun = clock();
         loop {
-            // Between two documents nothing can be asked.
+            // Evaluation fails during navigation.
             let value = self.evaluate(expression).unwrap_or_default();
             if !value.is_null() && value != false {
                 return Ok(value);

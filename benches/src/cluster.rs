@@ -1,4 +1,4 @@
-//! A cluster of real processes on free ports, as a user starts it, in a folder of its own.
+//! A cluster of real processes on free ports, started as a user would, in its own directory.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
@@ -11,11 +11,11 @@ use nix::unistd::Pid;
 
 use crate::report::clock;
 
-/// One role's process; ends with it.
+/// One component's process, which is stopped when this is dropped.
 #[derive(Debug)]
 pub(crate) struct Role {
     child: Child,
-    /// What it printed as ready, as (role, URL).
+    /// The ready lines that it printed, as (component, URL).
     pub(crate) ready: Vec<(String, String)>,
 }
 
@@ -48,12 +48,12 @@ impl Role {
                 ready.push((role.to_owned(), url.to_owned()));
             }
         }
-        // Whatever else it prints is read so that it never blocks on a full pipe.
+        // Drain its remaining output, so that it never blocks on a full pipe.
         std::thread::spawn(move || lines.for_each(drop));
         Ok(Self { child, ready })
     }
 
-    /// The URL under which `role` of this process serves.
+    /// The URL at which the component `role` of this process serves.
     pub(crate) fn url(&self, role: &str) -> anyhow::Result<&str> {
         self.ready
             .iter()
@@ -62,7 +62,7 @@ impl Role {
             .with_context(|| format!("no role {role} in this process"))
     }
 
-    /// SIGKILL, and waits until it is gone.
+    /// Sends SIGKILL and waits until the process has exited.
     pub(crate) fn kill_9(mut self) -> anyhow::Result<()> {
         self.child.kill()?;
         self.child.wait()?;
@@ -97,7 +97,8 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts one; `resources` in Mesos' text form, `isolation` as `allot agent` takes it.
+    /// Starts a cluster. `resources` is in Mesos' text form, and `isolation` is as for
+    /// `allot agent`.
     pub(crate) fn start(allot: &Path, resources: &str, isolation: &str) -> anyhow::Result<Self> {
         let folder = tempfile::tempdir()?;
         let path = |name: &str| folder.path().join(name).display().to_string();
@@ -141,7 +142,7 @@ impl Cluster {
         })
     }
 
-    /// A folder that lives as long as the cluster.
+    /// A directory that lives as long as the cluster.
     pub(crate) fn folder(&self) -> &Path {
         self.folder.path()
     }
@@ -151,7 +152,7 @@ impl Cluster {
         self.services.url("services")
     }
 
-    /// The roles' names and process ids.
+    /// The components' names and process IDs.
     pub(crate) fn pids(&self) -> [(&'static str, u32); 4] {
         [
             ("master", self.master.pid()),
@@ -174,8 +175,8 @@ impl Cluster {
     }
 }
 
-/// Runs a command to its end and returns its stdout, unless it takes longer than `patience`:
-/// then it is killed, and the error says so.
+/// Runs a command to completion and returns its stdout. After the timeout, kills it and returns an
+/// error.
 pub(crate) fn output_within(mut command: Command, patience: Duration) -> anyhow::Result<String> {
     let mut child = command
         .stdout(Stdio::piped())
@@ -196,7 +197,7 @@ pub(crate) fn output_within(mut command: Command, patience: Duration) -> anyhow:
     ended(&command, child.wait_with_output()?)
 }
 
-/// Runs a command to its end and returns its stdout; its failure is an error with its stderr.
+/// Runs a command to completion and returns its stdout. A failure is an error with its stderr.
 pub(crate) fn output(mut command: Command) -> anyhow::Result<String> {
     let out = command.output()?;
     ended(&command, out)

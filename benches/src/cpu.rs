@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 
-/// What a process has used so far.
+/// The CPU time that a process has used so far.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Times {
-    /// Itself, all threads, user and system.
+    /// The user and system time of all its own threads.
     pub(crate) own: Duration,
-    /// Children that it has waited for, and theirs.
+    /// The time of the children that it has reaped, including their descendants.
     pub(crate) reaped: Duration,
 }
 
 impl Times {
-    /// What was used since an earlier look.
+    /// The time used since an earlier sample.
     pub(crate) fn since(self, earlier: Self) -> Self {
         Self {
             own: self.own.saturating_sub(earlier.own),
@@ -24,16 +24,16 @@ impl Times {
     }
 }
 
-/// Looks at a process.
+/// Samples a process.
 ///
 /// # Errors
-/// It is gone.
+/// Fails if the process has exited.
 pub(crate) fn times(pid: u32) -> anyhow::Result<Times> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))
         .with_context(|| format!("process {pid} has exited"))?;
     let after_name = stat.rsplit_once(')').context("a /proc stat line")?.1;
     let fields: Vec<&str> = after_name.split_whitespace().collect();
-    // Linux tells ticks of 10 ms, whatever its own clock.
+    // Linux reports ticks of 10 ms, regardless of its internal clock rate.
     let ticks = |i: usize| {
         let ticks = fields.get(i).and_then(|t| t.parse::<u64>().ok());
         Duration::from_millis(ticks.unwrap_or(0) * 10)
@@ -45,7 +45,7 @@ pub(crate) fn times(pid: u32) -> anyhow::Result<Times> {
     })
 }
 
-/// The processes that a process has started and that live.
+/// The live children of a process.
 pub(crate) fn children(pid: u32) -> Vec<u32> {
     let tasks = std::fs::read_dir(PathBuf::from(format!("/proc/{pid}/task")));
     let mut found = Vec::new();

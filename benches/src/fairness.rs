@@ -1,6 +1,7 @@
-//! Who gets what over hours, and how long anybody waits: frameworks of different manners in the
-//! simulator, which say which tasks wait, or state a demand, or only decline, like those written for
-//! Mesos. And whether those with tasks of different sizes come to their fair shares.
+//! Simulated shares and waiting times over hours, for frameworks with different behaviours.
+//!
+//! They report pending tasks, state a demand, or only decline, like those written for Mesos. Also
+//! measures whether frameworks with different task sizes reach their fair shares.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -41,7 +42,7 @@ impl Default for Args {
     }
 }
 
-/// Measures.
+/// Runs the benchmark.
 pub(crate) fn measure(args: &Args) -> anyhow::Result<()> {
     if args.mixes {
         return mixes(args);
@@ -138,10 +139,10 @@ fn parts(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// So many seeds are played of each mix.
+/// The number of seeds run for each mix.
 const SEEDS: u64 = 5;
 
-/// The means of all seeds, of the longest wait the longest.
+/// Prints the means over all seeds, except for the longest wait, which is the maximum.
 fn mixes(args: &Args) -> anyhow::Result<()> {
     let nothing_kept = Settings {
         kept_percent: 0,

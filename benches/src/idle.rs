@@ -1,5 +1,5 @@
-//! What an idle `allot local` with three agents costs: memory and CPU of all its processes.
-//! Also the memory that each sleeping task adds.
+//! The memory and CPU usage of all processes of an idle `allot local` with three agents, and the
+//! memory that each sleeping task adds.
 
 use std::path::Path;
 use std::time::Duration;
@@ -28,7 +28,7 @@ impl Default for Args {
     }
 }
 
-/// Measures.
+/// Runs the benchmark.
 pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let data = folder.path().join("data").display().to_string();
@@ -105,7 +105,7 @@ struct Usage {
     processes: usize,
     rss_kib: u64,
     pss_kib: u64,
-    /// Without `sleep`.
+    /// The private memory, excluding `sleep` processes.
     private_kib: u64,
     cpu_s: f64,
 }
@@ -117,7 +117,7 @@ fn usage(root: u32) -> anyhow::Result<Usage> {
     while let Some(pid) = todo.pop() {
         let dir = format!("/proc/{pid}");
         let Ok(rollup) = std::fs::read_to_string(format!("{dir}/smaps_rollup")) else {
-            // A short-lived process, gone between being listed and being read.
+            // A short-lived process exited between being listed and being read.
             anyhow::ensure!(pid != root, "the cluster has exited");
             continue;
         };

@@ -1,6 +1,7 @@
-//! Containers from images, with networks of their own, beside Docker where `dockerd` is there.
+//! Containers from images, with their own networks, compared with Docker if `dockerd` is installed.
 //!
-//! All of it in a network namespace that this process makes: bridges and rules of both stay there.
+//! Everything runs in a network namespace that this process creates, which confines the bridges and
+//! rules of both.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -41,12 +42,12 @@ impl Default for Args {
     }
 }
 
-/// More than any of it takes.
+/// A timeout longer than any step takes.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Measures; needs root.
+/// Runs the benchmark. Requires root.
 pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
-    // Before any thread: those that come have the same network.
+    // Unshare before starting any thread, so that later threads inherit the namespace.
     unshare(CloneFlags::CLONE_NEWNET).context("images and their networks need root")?;
     run("ip", &["link", "set", "lo", "up"])?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -66,7 +67,8 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// An image with a shell, `true`, `sleep` and `mib` of what no compression makes smaller; its name.
+/// Serves an image with a shell, `true`, `sleep` and `mib` MiB of incompressible data, and returns
+/// its name.
 fn serve(runtime: &tokio::runtime::Runtime, mib: usize) -> anyhow::Result<String> {
     let mut image = Builder::default();
     for program in ["/bin/sh", "/bin/true", "/bin/sleep"] {
@@ -128,7 +130,7 @@ fn one_command(
     Ok(())
 }
 
-/// The median; the first, which pulls, is not counted.
+/// The median time. The first run, which pulls the image, is not counted.
 fn timed(times: usize, command: impl Fn() -> anyhow::Result<Command>) -> anyhow::Result<Duration> {
     output(command()?)?;
     let mut samples = Vec::with_capacity(times);
@@ -230,14 +232,14 @@ fn a_pull(
     Ok(())
 }
 
-/// A daemon of our own, with its own folders.
+/// A private Docker daemon with its own directories.
 struct Docker {
     daemon: Child,
     socket: String,
 }
 
 impl Docker {
-    /// `None` where it is not installed.
+    /// Returns `None` if Docker is not installed.
     fn start(folder: &Path, image: &str) -> anyhow::Result<Option<Self>> {
         let path = |name: &str| folder.join(name).display().to_string();
         let socket = format!("unix://{}", path("docker.sock"));

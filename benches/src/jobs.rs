@@ -1,7 +1,7 @@
 //! Short jobs through the batch queue: from `allot job submit` until all are recorded complete.
 //!
-//! Each number is also said on stderr as it comes, because a busy machine takes minutes for all,
-//! and a queue that stands still is an error after `--patience`, never silence.
+//! Each number is also printed on stderr immediately, because a busy machine takes minutes for all
+//! of them. A hung queue is reported as an error after `--patience`.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -41,7 +41,7 @@ impl Default for Args {
     }
 }
 
-/// Measures.
+/// Runs the benchmark.
 pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     let rate = |took: Duration| format!("{:.0} jobs/s", args.jobs as f64 / took.as_secs_f64());
     let mut numbers = Vec::new();
@@ -61,8 +61,8 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
         "",
         "",
     ));
-    // Kept until all is measured: what a cluster leaves is deleted with it, and that would slow
-    // the next one down.
+    // Keep the clusters until everything is measured: deleting one's files would slow the next one
+    // down.
     let mut clusters = Vec::new();
     for (isolation, target) in [("none", "1300 jobs/s"), ("auto", "600 jobs/s")] {
         if args
@@ -107,7 +107,7 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The time from submission until all of so many `true` jobs are complete.
+/// The time from submission until all of `jobs` jobs that run `true` are complete.
 pub(crate) fn time(cluster: &Cluster, jobs: usize) -> anyhow::Result<Duration> {
     let args = Args {
         jobs,
@@ -148,14 +148,15 @@ fn through_the_queue(cluster: &Cluster, args: &Args) -> anyhow::Result<Run> {
         anyhow::bail!("{stuck:#}; the queue:\n{list}");
     }
     let took = start.elapsed();
-    // What a container used shows when its init is reaped, and that serves others for a moment.
+    // A container's usage appears only when its init is reaped, and an init stays briefly for
+    // reuse.
     await_idle_launcher(cluster);
     let after = used(cluster)?;
     let mut used = Vec::new();
     for ((process, before), (_, after)) in before.into_iter().zip(after) {
         let times = after.since(before);
         if process == "launcher" {
-            // Inits, and in them the jobs themselves.
+            // The inits, which include the jobs themselves.
             used.push(("containers".to_owned(), times.reaped));
         }
         used.push((process, times.own));
@@ -185,7 +186,7 @@ fn launchers(cluster: &Cluster) -> impl Iterator<Item = u32> {
     agents.flat_map(|(_, pid)| cpu::children(pid))
 }
 
-/// What each role and the agent's launcher have used.
+/// The CPU time of each component and of the agent's launcher.
 fn used(cluster: &Cluster) -> anyhow::Result<Vec<(String, Times)>> {
     let mut all = Vec::new();
     for (name, pid) in cluster.pids() {
@@ -199,13 +200,13 @@ fn used(cluster: &Cluster) -> anyhow::Result<Vec<(String, Times)>> {
     Ok(all)
 }
 
-/// What the file system takes for a folder and a file in it; every job's sandbox is three folders,
-/// a link and two files.
+/// The time that the file system takes to create a directory and a file in it. Every job's sandbox
+/// is three directories, a link and two files.
 ///
-/// Some 20 us, except on an ext4 where many files were deleted within the last minutes: it looks
-/// at every such inode again before it gives one out (`recently_deleted`), which is a millisecond
-/// after 10,000 sandboxes went. Then the disk is measured, and not the queue: wait five minutes or
-/// choose another place with TMPDIR.
+/// This is about 20 us, except on an ext4 where many files were deleted within the last minutes: it
+/// re-examines every such inode before it allocates one (`recently_deleted`), which takes a
+/// millisecond after 10,000 sandboxes were deleted. The benchmark then measures the disk instead of
+/// the queue, so wait five minutes or choose another location with TMPDIR.
 pub(crate) fn inodes(folder: &Path) -> anyhow::Result<Duration> {
     const TIMES: u32 = 200;
     let folder = folder.join("inodes");
@@ -219,7 +220,7 @@ pub(crate) fn inodes(folder: &Path) -> anyhow::Result<Duration> {
     Ok(start.elapsed() / TIMES)
 }
 
-/// The floor of any program that starts processes: nothing but spawn and wait.
+/// The lower bound for any program that starts processes: only spawn and wait.
 fn bare(jobs: usize) -> anyhow::Result<Duration> {
     let start = clock();
     let threads: Vec<_> = [jobs / 2, jobs - jobs / 2]
@@ -238,7 +239,7 @@ fn bare(jobs: usize) -> anyhow::Result<Duration> {
     Ok(start.elapsed())
 }
 
-/// What a shell user has without any queue: no record, no sandbox.
+/// The baseline of a shell user without a queue: no record and no sandbox.
 pub(crate) fn xargs(jobs: usize) -> anyhow::Result<Duration> {
     let start = clock();
     let mut seq = Command::new("seq")

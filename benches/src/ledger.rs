@@ -1,9 +1,9 @@
-//! What a framework was promised and what became of it: one account for every task it launched.
+//! Checks the guarantees given to a framework, with one account for every task that it launched.
 //!
-//! Pure: launches, updates and what tasks wrote about themselves go in, [`Wrong`]s come out. The
-//! rules are those of `docs/design/status-updates.md`: a launch ends in a terminal status, the
-//! statuses of a task come in order, and a task runs once. What the framework asks and
-//! acknowledges is [`crate::load`]'s.
+//! The ledger is pure: its inputs are launches, updates and the tasks' own records, and its outputs
+//! are [`Wrong`]s. The rules are those of `docs/design/status-updates.md`: a launch ends in a
+//! terminal status, the statuses of a task arrive in order, and a task runs once. Reconciliation
+//! and acknowledgement are left to [`crate::load`].
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,65 +23,65 @@ pub struct Ledger {
 /// One task.
 #[derive(Debug, Default)]
 struct Account {
-    /// The statuses that had to be acknowledged, with their uuids, repeats left out.
+    /// The statuses that required acknowledgement, with their UUIDs and without duplicates.
     heard: Vec<(TaskState, Vec<u8>)>,
     end: Option<TaskState>,
 }
 
-/// What must never happen.
+/// A violation of the guarantees.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Wrong {
     /// A status of a task that was never launched.
     Unknown {
-        /// Which task.
+        /// The task.
         task: TaskId,
-        /// What it is said to be.
+        /// The reported state.
         state: TaskState,
     },
-    /// A status after one that it must come before.
+    /// A status arrived after one that it must precede.
     OutOfOrder {
-        /// Which task.
+        /// The task.
         task: TaskId,
-        /// What was heard before.
+        /// The state received earlier.
         before: TaskState,
-        /// And then.
+        /// The state received later.
         then: TaskState,
     },
-    /// A task that had ended is said to live, or to have ended in another way.
+    /// A terminal task was reported as live, or with a different terminal state.
     AfterTheEnd {
-        /// Which task.
+        /// The task.
         task: TaskId,
-        /// How it had ended.
+        /// Its terminal state.
         end: TaskState,
-        /// What was said later.
+        /// The state reported later.
         then: TaskState,
     },
-    /// No end was ever told.
+    /// No terminal status was ever received.
     Silence {
-        /// Which task.
+        /// The task.
         task: TaskId,
-        /// The last status that was heard.
+        /// The last status received.
         last: Option<TaskState>,
     },
-    /// It wrote more than once that it began.
+    /// The task recorded more than one start.
     RanTwice {
-        /// Which task.
+        /// The task.
         task: TaskId,
-        /// How often it began.
+        /// How many times it started.
         times: usize,
     },
-    /// It is said to have finished and did not.
+    /// The task was reported as finished, but did not finish.
     NotFinished {
-        /// Which task.
+        /// The task.
         task: TaskId,
-        /// How often it began and how often it came to its end.
+        /// How many starts and ends it recorded.
         wrote: Wrote,
     },
-    /// It is said never to have been started, and it ran.
+    /// The task was reported as never started, but it ran.
     RanAlthough {
-        /// Which task.
+        /// The task.
         task: TaskId,
-        /// What was said.
+        /// The reported state.
         end: TaskState,
     },
 }
@@ -128,16 +128,16 @@ impl fmt::Display for Wrong {
     }
 }
 
-/// What a task wrote about itself.
+/// The starts and ends that a task recorded itself.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Wrote {
-    /// How often it began.
+    /// How many times it started.
     pub began: usize,
-    /// How often it came to its end.
+    /// How many times it reached its end.
     pub ended: usize,
 }
 
-/// Reads what tasks wrote: a line `begin ID` and a line `end ID` each.
+/// Parses the tasks' own records: one line `begin ID` and one line `end ID` each.
 pub fn read_proofs(text: &str) -> BTreeMap<TaskId, Wrote> {
     let mut all: BTreeMap<TaskId, Wrote> = BTreeMap::new();
     for line in text.lines() {
@@ -157,26 +157,27 @@ pub fn read_proofs(text: &str) -> BTreeMap<TaskId, Wrote> {
     all
 }
 
-/// How far a task is; a task never goes back. `None`: not a station on its way.
+/// The rank of a state in a task's lifecycle, which never decreases. `None` for states outside that
+/// order.
 fn station(state: TaskState) -> Option<u8> {
     match state {
         TaskState::TaskStaging => Some(0),
         TaskState::TaskStarting => Some(1),
         TaskState::TaskRunning => Some(2),
         TaskState::TaskKilling => Some(3),
-        // Whether anybody knows where it is, is no matter of the task's own.
+        // Reachability is not part of the task's own lifecycle.
         TaskState::TaskUnreachable | TaskState::TaskUnknown => None,
         _ => Some(4),
     }
 }
 
 impl Ledger {
-    /// The framework accepted an offer with this task.
+    /// Records that the framework accepted an offer with this task.
     pub fn on_launch(&mut self, task: TaskId) {
         self.accounts.entry(task).or_default();
     }
 
-    /// The framework heard this.
+    /// Records an update that the framework received.
     pub fn on_update(&mut self, update: &Update) {
         let (task, then) = (update.task.clone(), update.state);
         let Some(account) = self.accounts.get_mut(&task) else {
@@ -184,7 +185,8 @@ impl Ledger {
             return;
         };
         if let Some(end) = account.end {
-            // The master's answers repeat an end, or no longer know the task.
+            // The master's reconciliation responses repeat a terminal state, or report the task as
+            // unknown.
             let repeats = match &update.uuid {
                 Some(uuid) => account.heard.iter().any(|(_, known)| known == uuid),
                 None => update.is_terminal() || station(then).is_none(),
@@ -216,23 +218,23 @@ impl Ledger {
         }
     }
 
-    /// How many were launched.
+    /// The number of launched tasks.
     pub fn n_launched(&self) -> usize {
         self.accounts.len()
     }
 
-    /// How many have ended.
+    /// The number of terminal tasks.
     pub fn n_ended(&self) -> usize {
         self.n_ended
     }
 
-    /// Those that have not ended.
+    /// The tasks that are not terminal.
     pub fn open(&self) -> impl Iterator<Item = &TaskId> {
         let open = self.accounts.iter().filter(|(_, a)| a.end.is_none());
         open.map(|(task, _)| task)
     }
 
-    /// How many ended in which way.
+    /// The number of tasks in each terminal state.
     pub fn ends(&self) -> BTreeMap<&'static str, usize> {
         let mut ends = BTreeMap::new();
         for end in self.accounts.values().filter_map(|account| account.end) {
@@ -241,7 +243,7 @@ impl Ledger {
         ends
     }
 
-    /// Everything that is wrong, once no more is to come.
+    /// All violations, once no more updates are expected.
     pub fn close(&self, proofs: &BTreeMap<TaskId, Wrote>) -> Vec<Wrong> {
         let mut wrongs = self.wrongs.clone();
         for (task, account) in &self.accounts {

@@ -1,14 +1,14 @@
-//! What benchmarks and tests share: a load that keeps its own books, and a cluster of real
+//! Code shared by benchmarks and tests: a load with its own accounting, and a cluster of real
 //! processes on a network that can be broken.
 //!
-//! - [`ledger`]: one account for every task that was launched, and what must never happen to it.
-//! - [`load`]: the framework that launches them.
-//! - [`faults`]: hosts, links and disks that fail while the load goes on.
+//! - [`ledger`]: one account for every launched task, and the invariants that it must satisfy.
+//! - [`load`]: the framework that launches those tasks.
+//! - [`faults`]: hosts, links and disks that fail under the load.
 //! - [`hosts`]: a secured cluster on three hosts, with images and HTTP clients.
 //! - [`site_test`]: random operator actions and failures on those hosts, checked against ledgers.
 //! - [`local_machines`]: the agents of pools on this host.
 //! - [`sites`]: Slurm, HTCondor, sshd and mock clouds, for the providers of pools.
-//! - [`port`]: ports on which a server comes back. [`browser`]: Chromium, for the page.
+//! - [`port`]: ports on which a server can restart. [`browser`]: Chromium, for the web UI.
 
 pub mod browser;
 pub mod faults;
@@ -22,7 +22,7 @@ pub mod sites;
 
 use std::time::Instant;
 
-/// The one clock of the benchmarks.
+/// The only clock that the benchmarks read.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 pub fn clock() -> Instant {
     Instant::now()

@@ -1,8 +1,8 @@
-//! A framework that launches short tasks without end, hears how they do, and keeps the books.
+//! A framework that continuously launches short tasks and records their updates in a ledger.
 //!
-//! It uses the public SDK and nothing else, and does what `docs/writing-a-framework.md` asks of a
-//! framework and no more: it acknowledges, and asks about its open tasks when a subscription
-//! begins. Each task writes a line when it begins and one when it ends.
+//! It uses only the public SDK, and does exactly what `docs/writing-a-framework.md` requires of a
+//! framework: it acknowledges updates, and reconciles its open tasks when a subscription starts.
+//! Each task writes a line when it starts and one when it ends.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use crate::clock;
 use crate::ledger::Ledger;
 
-/// How long what a task leaves of an offer is not offered again.
+/// How long the unused part of an offer is filtered.
 const REFUSE_FOR: Duration = Duration::from_millis(100);
 
 /// What to launch, and where.
@@ -24,46 +24,46 @@ const REFUSE_FOR: Duration = Duration::from_millis(100);
 pub struct Plan {
     /// The masters, `host:port` each.
     pub masters: Vec<String>,
-    /// Tasks of one load begin with its name.
+    /// The load's name, which prefixes its task IDs.
     pub name: String,
-    /// What each task holds.
+    /// The resources of each task.
     pub resources: Resources,
     /// How long each task sleeps.
     pub lasts: Duration,
-    /// How many tasks are launched in a second, at most.
+    /// The maximum number of launches per second.
     pub rate: f64,
-    /// How many tasks may be open.
+    /// The maximum number of non-terminal tasks.
     pub open_max: usize,
-    /// Where tasks write that they began and ended.
+    /// The file in which tasks record their starts and ends.
     pub proof: PathBuf,
 }
 
-/// What the load is told to do.
+/// The mode requested of the load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OfferMode {
-    /// Launch.
+    /// Launch tasks.
     Launch,
-    /// Launch nothing more, hear the rest.
+    /// Stop launching, but keep receiving updates.
     Drain,
-    /// Leave without a word about the tasks, as a framework that is restarted.
+    /// Disconnect without stopping the tasks, like a framework that is restarted.
     Away,
-    /// Leave for good.
+    /// Leave permanently.
     End,
 }
 
-/// What others see of a load that runs.
+/// A shared handle to the ledger of a running load.
 #[derive(Debug, Clone, Default)]
 pub struct Books(Arc<Mutex<Ledger>>);
 
 impl Books {
-    /// Looks into them.
+    /// Locks the ledger.
     pub fn look(&self) -> MutexGuard<'_, Ledger> {
         // Nothing panics while it holds the lock.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// One framework's life, over all its subscriptions.
+/// The framework's state across all its subscriptions.
 struct Load {
     plan: Plan,
     books: Books,
@@ -73,10 +73,11 @@ struct Load {
     started: Instant,
 }
 
-/// Launches as planned until the mode is [`OfferMode::End`]; then its tasks must have ended.
+/// Launches tasks as planned until the mode is [`OfferMode::End`], by when its tasks must have
+/// ended.
 ///
 /// # Errors
-/// The SDK refuses the plan, or the masters ended the subscription.
+/// Fails if the SDK rejects the plan, or the masters end the subscription.
 pub async fn run(
     plan: Plan,
     books: Books,
@@ -103,7 +104,7 @@ pub async fn run(
 }
 
 impl Load {
-    /// One subscription, until the framework is to go away or to end.
+    /// Runs one subscription, until the mode requests a disconnection or the end.
     async fn subscribe(
         &mut self,
         id: Option<FrameworkId>,
@@ -154,7 +155,7 @@ impl Load {
                     open.map(|task| (task.clone(), self.agents.get(task).cloned()))
                         .collect()
                 };
-                // An empty question would be about all.
+                // An empty list would reconcile all tasks.
                 Ok(if open.is_empty() {
                     Vec::new()
                 } else {

@@ -12,9 +12,10 @@ use nix::unistd::Pid;
 
 /// A provider that wraps `local`, and records the time and the request of each `start`.
 pub const RECORDING: &str = "recording";
-/// The same, but `start` prints [`PROVIDER_ERROR`] and fails until [`LocalMachines::repair`].
+/// Like the recording provider, but `start` prints [`PROVIDER_ERROR`] and fails until
+/// [`LocalMachines::repair`].
 pub const FAILING: &str = "failing";
-/// It has markup, which must stay text.
+/// An error message with markup, which must stay text.
 pub const PROVIDER_ERROR: &str = "no capacity <img src=x onerror=alert(1)> in <b>zone a</b>";
 
 const SCRIPT: &str = r#"#!/bin/sh

@@ -1,25 +1,27 @@
 //! `allot-bench`: whole-system benchmarks with real processes.
 //!
 //! Each prints the hardware, the command that repeats it, and every number beside its target and
-//! the peer's. Nothing here asserts: machines are noisy and a reader compares within one run.
+//! the peer's. Nothing here asserts: machines are noisy, so compare numbers within one run.
 //!
-//! - [`cluster`]: starts the roles as a user would and stops them again.
-//! - [`cpu`]: what running processes have used.
+//! - [`cluster`]: starts the components as a user would, and stops them again.
+//! - [`cpu`]: the resource usage of running processes.
 //! - [`report`]: hardware line, percentiles, the table of numbers and targets.
-//! - [`svg`]: what was in use over time, as a plot.
+//! - [`svg`]: plots usage over time.
 //! - [`allocator`]: the allocation module alone, on the workloads that Mesos' was measured with.
-//! - [`fairness`]: who gets what over hours, simulated.
+//! - [`fairness`]: simulated shares over hours.
 //! - [`masters`]: three masters, with thousands of simulated agents.
 //! - [`network`]: load balancing, and requests during updates and drains.
-//! - [`peers`]: Allotment beside `xargs`, HyperQueue and Nomad.
+//! - [`peers`]: Allotment compared with `xargs`, HyperQueue and Nomad.
 //! - [`pools`]: how soon a pool grows, and many jobs on pools under failures.
-//! - [`queue`]: the batch queue at size.
+//! - [`queue`]: the batch queue at scale.
 //! - [`contention`]: backfill, a full cluster and oversubscription.
-//! - `faults` of the library: a cluster under load while everything fails that can.
-//! - [`app`], [`run`], [`images`], [`jobs`], [`idle`], [`sharing`], [`simulated`]: one benchmark each.
+//! - the library's `faults`: a cluster under load with every kind of failure.
+//! - [`app`], [`run`], [`images`], [`jobs`], [`idle`], [`sharing`], [`simulated`]: one benchmark
+//!   each.
 //!
-//! Build first (`cargo build --release`), then `cargo run --release -p allotment-benches -- all`,
-//! or one of them by name. Those that are random state their seed.
+//! Build first (`cargo build --release`), then run
+//! `cargo run --release -p allotment-benches -- all`, or name one benchmark. Randomized benchmarks
+//! print their seed.
 
 #![expect(clippy::print_stdout, reason = "a benchmark's output is its purpose")]
 
@@ -48,7 +50,7 @@ use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 
-/// As in `allot`: what is measured in this process would run there.
+/// The same allocator as `allot`, where the code measured in this process normally runs.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

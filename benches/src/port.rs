@@ -1,13 +1,14 @@
-//! Ports on which a server of a test comes back.
+//! Ports on which a test's server can restart.
 
 use std::net::TcpListener;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener};
 
-/// None of these is given to a connection, which might have it while its server is away.
+/// These are outside the ephemeral range, so no outgoing connection takes one while its server is
+/// down.
 const PORTS: std::ops::Range<u16> = 12_000..24_000;
 
-/// A port of 127.0.0.1 that nobody uses, and that no other test is given while this process lives.
+/// An unused port of 127.0.0.1, which no other test receives while this process lives.
 ///
 /// # Panics
 /// When all are taken.
@@ -19,8 +20,8 @@ pub fn free_port() -> u16 {
     port.expect("a free port between 12000 and 24000")
 }
 
-/// Tests run in many processes. An abstract socket belongs to one of them until its end, and to its
-/// network namespace, as ports do.
+/// Claims a port across test processes. An abstract socket belongs to one process until it exits,
+/// and is scoped to its network namespace, as ports are.
 fn claim(port: u16) -> bool {
     let name = format!("allotment-test-port-{port}");
     let claimed =
@@ -28,7 +29,7 @@ fn claim(port: u16) -> bool {
     let Ok(claimed) = claimed else {
         return false;
     };
-    // Held to the end of the process, also if somebody else uses the port now.
+    // Hold the claim until the process exits, even if the port is in use now.
     std::mem::forget(claimed);
     TcpListener::bind(("127.0.0.1", port)).is_ok()
 }

@@ -1,4 +1,4 @@
-//! What every benchmark prints alike: hardware, percentiles, numbers beside targets.
+//! Output shared by all benchmarks: hardware, percentiles, and numbers beside targets.
 
 use std::path::Path;
 use std::process::Command;
@@ -53,7 +53,7 @@ pub(crate) fn heading() {
     );
 }
 
-/// Says on stderr how far it is.
+/// Prints progress on stderr.
 #[expect(
     clippy::print_stderr,
     reason = "progress must not mix with the numbers"
@@ -62,7 +62,7 @@ pub(crate) fn note(text: &str) {
     eprintln!("  {text}");
 }
 
-/// One measured number beside what it should be.
+/// One measured number beside its target.
 #[derive(Debug)]
 pub(crate) struct Number {
     /// What was measured.
@@ -113,7 +113,7 @@ pub(crate) fn table(numbers: &[Number]) {
     println!();
 }
 
-/// The `p`-th percentile (0 to 100) by nearest rank; zero of nothing.
+/// The `p`-th percentile (0 to 100) by nearest rank, or zero for no samples.
 pub(crate) fn percentile(samples: &mut [Duration], p: usize) -> Duration {
     samples.sort_unstable();
     let rank = (samples.len() * p).div_ceil(100).max(1) - 1;

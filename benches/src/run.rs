@@ -19,13 +19,13 @@ impl Default for Args {
     }
 }
 
-/// Measures.
+/// Runs the benchmark.
 pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     let mut numbers = Vec::new();
     for isolation in ["none", "auto"] {
         let cluster = Cluster::start(allot, "cpus:2;mem:2048;disk:4096", isolation)?;
         let mut samples = Vec::with_capacity(args.times);
-        // The first connects, warms caches and is not counted.
+        // The first run connects and warms caches, and is not counted.
         for i in 0..=args.times {
             let command = cluster.allot(&["run", "--cpus", "0.5", "--mem", "64", "--", "true"])?;
             let start = clock();

@@ -48,7 +48,7 @@ impl Default for Args {
     }
 }
 
-/// What one slot holds.
+/// The resources of one slot.
 fn slot() -> Resources {
     Resources::cpus_mem(Fixed::units(1), Fixed::units(32))
 }
@@ -68,8 +68,8 @@ struct Record {
     ended: Duration,
 }
 
-/// The two loads. Together they ask for 85 % of all slots; each alone asks at its peak for 1.4
-/// times one half of them, and in its trough for a third of that.
+/// The two loads. Together they request 85 % of all slots. At its peak, each alone requests 1.4
+/// times one half of them, and in its trough a third of that.
 fn loads(args: &Args) -> (Vec<Unit>, Vec<Unit>) {
     let period = Duration::from_secs(args.period.into());
     let lasts = Duration::from_millis(500);
@@ -96,7 +96,7 @@ fn loads(args: &Args) -> (Vec<Unit>, Vec<Unit>) {
     (steady, bursty)
 }
 
-/// Measures.
+/// Runs the benchmark.
 pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     let (steady, bursty) = loads(args);
     println!(
@@ -179,7 +179,7 @@ fn compare(shared: &Outcome, split: &Outcome, slots: usize) {
     println!("(Mesos, NSDI 2011: sharing gained 10 % CPU and 17 % memory utilisation)");
 }
 
-/// What became of the two loads in one setting.
+/// The results of the two loads in one setting.
 struct Outcome {
     steady: Vec<Record>,
     bursty: Vec<Record>,
@@ -235,7 +235,7 @@ fn completion(records: &[Record]) -> f64 {
         .as_secs_f64()
 }
 
-/// Mean seconds from the arrival of the units that came together to the end of their last one.
+/// The mean seconds from the arrival of a burst of units until its last one ended.
 fn burst(records: &[Record]) -> f64 {
     let mut bursts: BTreeMap<Duration, Duration> = BTreeMap::new();
     for record in records {

@@ -1,6 +1,6 @@
-//! Fine-grained sharing in the simulator, at a size that no one machine has.
+//! Fine-grained sharing in the simulator, at a scale beyond any single machine.
 //!
-//! The load and what is measured are described in `allotment_sim`; the run is deterministic.
+//! The load and the measurements are described in `allotment_sim`. The run is deterministic.
 
 use std::path::PathBuf;
 
@@ -34,7 +34,7 @@ impl Default for Args {
     }
 }
 
-/// Measures.
+/// Runs the benchmark.
 pub(crate) fn measure(args: &Args) -> anyhow::Result<()> {
     println!("fine-grained sharing, simulated, seed {}", args.seed);
     let start = clock();

@@ -10,7 +10,7 @@ pub(crate) struct Panel {
     pub(crate) series: Vec<(String, Vec<(f64, f64)>)>,
 }
 
-/// Told apart by lightness too, for those who do not see the colours.
+/// The colours also differ in lightness, for colour-blind readers.
 const COLOURS: [&str; 4] = ["#1b6ca8", "#f2a541", "#3d2645", "#b5dfc4"];
 const WIDTH: f64 = 760.0;
 const HEIGHT: f64 = 180.0;

@@ -1,7 +1,7 @@
-//! Who belongs to a secured cluster and what he may do: `allot login`, `whoami`, `user`, `token`, `ca`
+//! Identities and permissions in a secured cluster: `allot login`, `whoami`, `user`, `token`, `ca`,
 //! `secure`, `team`, `secret`, `access-key` and `audit`.
 //!
-//! What is made goes to stdout alone, so that scripts can use it; what to do with it stands on stderr.
+//! Only the created value goes to stdout, so that scripts can use it. Instructions go to stderr.
 
 pub(crate) mod audit;
 pub(crate) mod authority;
@@ -89,14 +89,14 @@ pub(crate) async fn whoami(ctx: &Context) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Does it and says what was done.
+/// Applies a change and prints the master's message.
 async fn change_and_tell(ctx: &Context, asked: Change) -> anyhow::Result<ExitCode> {
     let done = change(ctx, asked).await?;
     output::line(&output::readable(&done.message))?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Prints a secret that was made, and on stderr what to do with it.
+/// Prints a newly created secret on stdout, and instructions for it on stderr.
 fn hand_over(done: &ChangeAccessResponse, advice: &str) -> anyhow::Result<ExitCode> {
     allotment_security::private::restrict_stdout();
     output::line(done.token().trim_end())?;

@@ -1,4 +1,4 @@
-//! Amounts as people type them: cores, and memory with or without a unit.
+//! Parses amounts from the command line: cores, and memory with or without a unit.
 
 use allotment_types::Fixed;
 use allotment_types::resources::SizeSyntax;
@@ -14,12 +14,12 @@ pub(crate) fn cores(text: &str) -> Result<Fixed, String> {
     positive(number)
 }
 
-/// Memory or disk in MiB, unless a unit says otherwise: `512`, `512m`, `16g`, `1.5 GiB`.
+/// Memory or disk, in MiB unless a unit is given: `512`, `512m`, `16g`, `1.5 GiB`.
 pub(crate) fn mib(text: &str) -> Result<Fixed, String> {
     positive(size(text)?)
 }
 
-/// As [`mib`], with nothing below zero refused.
+/// Like [`mib`], but does not reject zero or negative values.
 pub(crate) fn size(text: &str) -> Result<f64, String> {
     const MIB: f64 = 1_048_576.0;
     let wrong =

@@ -1,13 +1,13 @@
 //! `allot app`: long-running apps, over the services framework's REST API.
 //!
-//! Definitions are Marathon's JSON and pass through unread: what is wrong with one is told by the
-//! framework. Logs come from the agents.
+//! Definitions are Marathon's JSON and are forwarded without validation: the framework reports
+//! their errors. Logs come from the agents.
 //!
-//! - [`api`]: the way to the framework.
-//! - [`view`]: apps in lists and one by one.
-//! - [`diff`]: what a change would do.
+//! - [`api`]: the client of the framework.
+//! - [`view`]: lists and details of apps.
+//! - [`diff`]: previews of a change.
 //! - `run`: an app from flags. `network`: names, published ports and closed groups.
-//! - `import`, `pods`, `versions`, `logs`: what their names say.
+//! - `import`, `pods`, `versions`, `logs`: the features of the same names.
 
 mod api;
 mod diff;
@@ -370,7 +370,8 @@ fn changes(
     Ok(body)
 }
 
-/// A definition from a file or from stdin, read as the framework reads a body.
+/// Reads a definition from a file or stdin, with the parser that the framework uses for request
+/// bodies.
 fn read(file: &str) -> anyhow::Result<Value> {
     json::parse(&bytes_of(file)?).map_err(|error| {
         let from = if file == "-" { "stdin" } else { file };
@@ -431,14 +432,14 @@ async fn add(
     done(ctx, api, &what, &reply, change.wait).await
 }
 
-/// Whether a definition is that of a group: no app has apps.
+/// Whether a definition is a group. Only groups contain apps, groups or pods.
 fn is_group(body: &Value) -> bool {
     ["apps", "groups", "pods"]
         .iter()
         .any(|key| body.get(key).is_some_and(Value::is_array))
 }
 
-/// Tells what a change began, and waits for its end when asked to.
+/// Reports the deployment that a change started, and waits for it if `wait` is set.
 async fn done(
     ctx: &Context,
     api: &Api,

@@ -1,4 +1,4 @@
-//! The tree of commands and flags, and the one `match` that leads to each command.
+//! The tree of commands and flags, and the one `match` that dispatches to each command.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -166,7 +166,7 @@ impl Cli {
 }
 
 impl Command {
-    /// Whether it asks a cluster, with the credentials of whoever typed it.
+    /// Whether the command contacts a cluster with the user's credentials.
     fn asks(&self) -> bool {
         let needs_none = matches!(
             self,
@@ -197,33 +197,34 @@ impl Command {
     }
 }
 
-/// The socket of `allot launcher --socket-fd N`, which agents start and people do not.
+/// The socket of `allot launcher --socket-fd N`, an internal command that agents start.
 pub(crate) fn launcher_socket(mut args: impl Iterator<Item = String>) -> Option<i32> {
     let [command, flag, socket] = [args.nth(1)?, args.next()?, args.next()?];
     (command == "launcher" && flag == "--socket-fd").then(|| socket.parse().ok())?
 }
 
-/// The rest of `allot launcher --unpack ...`, which agents start and people do not.
+/// The remaining arguments of `allot launcher --unpack ...`, an internal command that agents start.
 pub(crate) fn layer_to_unpack(args: impl Iterator<Item = OsString>) -> Option<Vec<OsString>> {
     let mut args = args.skip(1);
     let is_it = args.next()? == "launcher" && args.next()? == "--unpack";
     is_it.then(|| args.collect())
 }
 
-/// The folder of `allot launcher --standby-dns FOLDER`, which agents start and people do not.
+/// The directory of `allot launcher --standby-dns FOLDER`, an internal command that agents start.
 pub(crate) fn standby_dns_folder(args: impl Iterator<Item = OsString>) -> Option<OsString> {
     let mut args = args.skip(1);
     (args.next()? == "launcher" && args.next()? == "--standby-dns").then(|| args.next())?
 }
 
-/// The rest of `allot function-worker -- ...`, the first process of a function's task.
+/// The remaining arguments of `allot function-worker -- ...`, the first process of a function's
+/// task.
 pub(crate) fn worker_runtime(args: impl Iterator<Item = OsString>) -> Option<Vec<OsString>> {
     let mut args = args.skip(1);
     let is_it = args.next()? == allotment_functions::worker::COMMAND && args.next()? == "--";
     is_it.then(|| args.collect())
 }
 
-/// Parses the command line; on wrong usage prints why and exits with 2.
+/// Parses the command line. On a usage error, prints it and exits with 2.
 pub(crate) fn parse() -> Cli {
     let mut command = help::grouped(command());
     let mut matches = command.get_matches_mut();
@@ -232,13 +233,14 @@ pub(crate) fn parse() -> Cli {
     parsed.unwrap_or_else(|error| error.format(&mut command).exit())
 }
 
-/// The tree of commands, with what holds for the arguments of all of them.
+/// The tree of commands, with the settings that apply to the arguments of all of them.
 pub(crate) fn command() -> clap::Command {
     adapted(Cli::command())
 }
 
 fn adapted(command: clap::Command) -> clap::Command {
-    // `--watch 5` is five seconds, except where a job could be meant.
+    // `--watch 5` means five seconds, except in commands with positional arguments, where 5 could
+    // be a job.
     let things_are_named = command.get_positionals().next().is_some();
     command
         .mut_args(|arg| {
@@ -261,7 +263,8 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     } else {
         Context::new(cli.connection)
     };
-    // In boxes: else all commands become one function, which takes long to optimise.
+    // The futures are boxed, because otherwise all commands become one function that is slow to
+    // optimise.
     let command = match cli.command {
         Command::Master(args) => components::master::run(&ctx, *args).boxed_local(),
         Command::Agent(args) => components::agent::run(&ctx, *args).boxed_local(),
@@ -320,7 +323,7 @@ mod tests {
         command().debug_assert();
     }
 
-    /// What `allot LINE` understands, or the first line of the refusal.
+    /// The parsed form of `allot LINE`, or the first line of its error.
     fn understood(line: &str) -> Result<String, String> {
         let words = std::iter::once("allot").chain(line.split(' '));
         let matches = command().try_get_matches_from(words);

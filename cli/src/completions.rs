@@ -1,7 +1,7 @@
-//! What a shell needs to complete commands, flags, and the names of what runs in the cluster.
+//! Shell completion of commands, flags and the names of objects in the cluster.
 //!
-//! `allot completions SHELL` prints a script that has the shell ask this binary at every TAB: with
-//! [`VARIABLE`] set it completes instead of doing anything. `names` asks the cluster.
+//! `allot completions SHELL` prints a script that makes the shell call this binary at every TAB.
+//! With [`VARIABLE`] set, the binary only prints completions. `names` queries the cluster.
 
 mod names;
 
@@ -24,13 +24,14 @@ pub(crate) struct Args {
     shell: Shell,
 }
 
-/// Which shell asks. A name of our own: `COMPLETE`, the usual one, may be set for other reasons.
+/// The variable that names the requesting shell. It is specific to Allotment because the usual
+/// `COMPLETE` may be set for other reasons.
 const VARIABLE: &str = "ALLOT_COMPLETE";
 
-/// Stands in the script for how to find this binary.
+/// The placeholder in the script for the command that locates this binary.
 const PLACE: &str = "ALLOT_BINARY";
 
-/// Answers a shell that asks for completions; false when this is an ordinary command.
+/// Handles a shell's completion request. Returns `false` if this is an ordinary command.
 pub(crate) fn answer(command: fn() -> Command) -> bool {
     let asked = CompleteEnv::with_factory(|| {
         let mut command = command();
@@ -40,13 +41,13 @@ pub(crate) fn answer(command: fn() -> Command) -> bool {
     });
     let asked = asked.var(VARIABLE);
     let folder = std::env::current_dir().ok();
-    // Whatever is wrong: a person in the middle of a line has no use for a message.
+    // Errors are ignored, because a message would only disturb a user who is typing.
     asked
         .try_complete(std::env::args_os(), folder.as_deref())
         .unwrap_or(true)
 }
 
-/// Flags are offered where nothing else can stand, or once a dash is typed.
+/// Hides flags, so that they are offered only where nothing else fits or once a dash is typed.
 fn names_first(command: Command) -> Command {
     let quiet = |arg: Arg| {
         let is_flag = !arg.is_positional();
@@ -74,8 +75,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// How the script calls this binary: as `allot` where that is installed, else as it was called for
-/// the script. Scripts that are kept in files see what is installed later.
+/// How the script calls this binary: as `allot` if that is installed, and otherwise by the path
+/// that generated the script. A saved script therefore picks up a later installation.
 fn binary(shell: &str, called: Option<&str>) -> String {
     let bare = || "allot".to_owned();
     let Some(called) = called.filter(|called| called.contains('/')) else {
@@ -87,7 +88,7 @@ fn binary(shell: &str, called: Option<&str>) -> String {
         return bare();
     };
     match shell {
-        // It would take quotes within quotes.
+        // The path would need nested quoting.
         _ if !path.chars().all(plain) => bare(),
         "bash" => format!("$(type -P allot || echo {path})"),
         "zsh" => format!("$(whence -p allot || echo {path})"),
@@ -95,7 +96,7 @@ fn binary(shell: &str, called: Option<&str>) -> String {
     }
 }
 
-/// `arg`, which knows from its name what may stand there.
+/// Adds a completer to `arg`, chosen by the argument's name.
 pub(crate) fn completed(arg: Arg) -> Arg {
     let kind = match arg.get_id().as_str() {
         "node" => Kind::Node,

@@ -1,6 +1,7 @@
-//! The commands of HTCondor: this program, under their names.
+//! HTCondor's commands, which are this program invoked under their names.
 //!
-//! [`allotment_batch::condor`] implements them. This file installs them and gives them the cluster.
+//! [`allotment_batch::condor`] implements them. This file installs them and connects them to the
+//! cluster.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
@@ -83,7 +84,7 @@ pub(crate) async fn run(tool: Tool) -> ExitCode {
     }
 }
 
-/// Takes from environment variables what a command's options leave open.
+/// Uses environment variables for the settings that a command's options omit.
 struct Environment;
 
 impl Connector for Environment {

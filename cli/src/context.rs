@@ -1,4 +1,4 @@
-//! Which cluster a command talks to and how it answers.
+//! The cluster that a command talks to, and its output format.
 
 use std::ffi::{OsStr, OsString};
 use std::ops::Deref;
@@ -15,10 +15,10 @@ use crate::credentials;
 use crate::exit::Failure;
 use crate::output::Format;
 
-/// Where the help of every command lists what all commands share.
+/// The help heading of the options that all commands share.
 pub(crate) const COMMON: &str = "Common options";
 
-/// Where a master is looked for when none is named.
+/// The master's address if none is given.
 const DEFAULT_MASTER: &str = "http://127.0.0.1:5050";
 
 /// Flags that every command takes.
@@ -57,8 +57,8 @@ pub(crate) struct Connection {
     pub(crate) output: Format,
 }
 
-/// Whoever names a master on the command line means its whole cluster: frameworks that the
-/// environment names may be another one's, and are left out.
+/// Makes a master on the command line select its whole cluster: framework addresses from the
+/// environment may belong to another cluster and are ignored.
 pub(crate) fn keep_to_one_cluster(matches: &mut ArgMatches) {
     if matches.value_source("master") != Some(ValueSource::CommandLine) {
         return;
@@ -70,13 +70,13 @@ pub(crate) fn keep_to_one_cluster(matches: &mut ArgMatches) {
     }
 }
 
-/// What a command needs beside its own arguments.
+/// The settings that a command needs in addition to its own arguments.
 #[derive(Debug, Clone)]
 pub(crate) struct Context {
     cluster: ClusterClient,
-    /// How to print listings and single things.
+    /// The output format for lists and single objects.
     pub(crate) output: Format,
-    /// The file with credentials that was named.
+    /// The credentials file, if one was specified.
     pub(crate) credentials: Option<PathBuf>,
 }
 
@@ -89,10 +89,11 @@ impl Deref for Context {
 }
 
 impl Context {
-    /// For somebody who asks a cluster: with his credentials, which name it, too.
+    /// The context of a user's command. It loads the user's credentials, which also identify the
+    /// cluster.
     ///
     /// # Errors
-    /// [`Failure::Usage`]: they cannot be used.
+    /// [`Failure::Usage`] if the credentials cannot be used.
     pub(crate) fn of_person(mut connection: Connection) -> Result<Self, Failure> {
         credentials::remember_masters();
         let file = file_named(connection.credentials.as_deref());
@@ -113,7 +114,7 @@ impl Context {
         Ok(Self::new(connection))
     }
 
-    /// For a role, which has credentials of its own.
+    /// The context of a component, which has its own credentials.
     pub(crate) fn new(connection: Connection) -> Self {
         let given = connection.master.as_deref().unwrap_or(DEFAULT_MASTER);
         let given = given.split(',').map(str::trim);
@@ -133,7 +134,7 @@ impl Context {
     }
 }
 
-/// An empty variable names nothing.
+/// An empty variable counts as unset.
 fn file_named(given: Option<&OsStr>) -> Option<PathBuf> {
     given.filter(|given| !given.is_empty()).map(PathBuf::from)
 }

@@ -1,8 +1,9 @@
-//! Whose credentials a command or a role shows.
+//! Finds the credentials that a command or a component presents.
 //!
-//! A person's are found by themselves: in the file that `--credentials` or `ALLOT_CREDENTIALS` names,
-//! else where `allot login` put them. Those name the cluster, too; for another cluster that somebody
-//! names they are not shown. A role has its own beside what it keeps.
+//! A user's credentials are found automatically: in the file that `--credentials` or
+//! `ALLOT_CREDENTIALS` names, or else where `allot login` stored them. They also identify the
+//! cluster, and are not presented to a different cluster that the user specifies. A component keeps
+//! its own credentials in its data directory.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -20,13 +21,13 @@ use crate::{files, output};
 const FILE: &str = "credentials.pem";
 /// Lists the masters of clusters, for processes whose credentials do not.
 const MASTERS_FILE: &str = "masters";
-/// Where a master that was set up keeps the administrator's.
+/// The administrator's credentials on a master that was set up.
 pub(crate) const ADMIN: &str = "/var/lib/allot/master/admin.pem";
 
-/// Where a person's credentials are, or are to be.
+/// The path of the user's credentials file, which may not exist yet.
 ///
 /// # Errors
-/// There is no home.
+/// There is no home directory.
 pub(crate) fn file_of_person(named: Option<&Path>) -> Result<PathBuf, Failure> {
     if let Some(named) = named {
         return Ok(named.to_owned());
@@ -55,7 +56,8 @@ pub(crate) fn remember_masters() {
     }
 }
 
-/// Keeps what is there under another name: it may be of another cluster.
+/// Renames an existing credentials file instead of overwriting it, because it may belong to another
+/// cluster.
 pub(crate) fn set_aside(file: &Path) -> std::io::Result<()> {
     match std::fs::rename(file, file.with_extension("old.pem")) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
@@ -63,10 +65,11 @@ pub(crate) fn set_aside(file: &Path) -> std::io::Result<()> {
     }
 }
 
-/// What a person shows to these masters; nothing where he has nothing for them.
+/// The user's credentials for these masters. `None` if the user has none for them.
 ///
 /// # Errors
-/// [`Failure::Usage`]: a file that was named cannot be used, or TLS is asked for without one.
+/// [`Failure::Usage`] if a specified file cannot be used, or if TLS is requested without
+/// credentials.
 pub(crate) fn of_person(
     named: Option<&Path>,
     masters: Option<&str>,
@@ -76,7 +79,7 @@ pub(crate) fn of_person(
         return read(named).map(Some);
     }
     let file = file_of_person(None).ok().filter(|file| file.exists());
-    // Whoever can read a master's folder rules its cluster anyway.
+    // A user who can read a master's directory already controls its cluster.
     let file = file.or_else(|| Some(PathBuf::from(ADMIN)).filter(|file| File::open(file).is_ok()));
     let place = |master: &str| {
         let master = base_url(master.trim());
@@ -115,7 +118,8 @@ pub(crate) fn of_person(
     Ok(None)
 }
 
-/// A token, or the file that holds one: whoever works on this machine can read command lines.
+/// Parses a token, or reads it from a file. A file is safer, because other local users can read
+/// command lines.
 pub(crate) fn token(given: &str) -> Result<Invitation, String> {
     let file = Path::new(given);
     if Invitation::is_meant(given) || !file.exists() {
@@ -134,7 +138,7 @@ pub(crate) struct Joining {
     join: Option<Invitation>,
 }
 
-/// What a role shows, and where its masters are.
+/// A component's credentials and the addresses of its masters.
 #[derive(Debug)]
 pub(crate) struct Joined {
     pub(crate) credentials: Credentials,
@@ -142,11 +146,14 @@ pub(crate) struct Joined {
 }
 
 impl Joining {
-    /// The credentials of a role that keeps them in `folder` and serves under these names; made with
-    /// the token when there are none. They are renewed for as long as the process lives.
+    /// Loads the credentials of a component that stores them in `folder` and serves under these
+    /// host names.
+    ///
+    /// If there are none, it enrolls with the token. The credentials are renewed for as long as the
+    /// process runs.
     ///
     /// # Errors
-    /// The token is not taken, or the file cannot be used.
+    /// The token is rejected, or the file cannot be used.
     pub(crate) async fn join(
         self,
         ctx: &Context,
@@ -163,7 +170,7 @@ impl Joining {
         Ok(joined)
     }
 
-    /// The same for an agent, which follows changes on its session's connection.
+    /// Like `join`, for an agent, which receives updates over its session's connection.
     ///
     /// # Errors
     /// As [`Self::join`].
@@ -273,7 +280,8 @@ async fn rejoin(
     Ok(new.write(file)?)
 }
 
-/// The names and addresses of a role that listens here, the one that others use first.
+/// The host names and addresses of a component that listens on this machine, starting with the one
+/// that others use.
 pub(crate) fn hosts(names: &[Option<&str>], ip: std::net::IpAddr) -> Vec<String> {
     let mut hosts: Vec<String> = Vec::new();
     let own = allotment_operator::host::hostname();
@@ -294,7 +302,8 @@ pub(crate) fn hosts(names: &[Option<&str>], ip: std::net::IpAddr) -> Vec<String>
     hosts
 }
 
-/// Says who can reach a role that is in the clear; nothing where that is this machine alone.
+/// Warns that a plaintext component is open to anyone who can reach it, unless it listens only on
+/// loopback.
 pub(crate) fn note_clear(role: &str, ip: std::net::IpAddr, port: u16, credentials: &Credentials) {
     if ip.is_loopback() || credentials.are_there() {
         return;

@@ -48,7 +48,7 @@ pub(crate) async fn run(ctx: &Context) -> anyhow::Result<ExitCode> {
     })
 }
 
-/// Below the table, where long commands are not cut to the terminal's width.
+/// Prints the fixes below the table, where long commands are not truncated to the terminal's width.
 fn print_fixes(findings: &[Finding]) -> anyhow::Result<()> {
     for finding in findings {
         let Finding {

@@ -1,4 +1,4 @@
-//! `allot events`: what happens in the cluster, as it happens.
+//! `allot events`: shows and follows cluster events.
 
 use std::process::ExitCode;
 
@@ -38,7 +38,7 @@ pub(crate) async fn run(ctx: &Context, args: &Args) -> anyhow::Result<ExitCode> 
     Ok(ExitCode::SUCCESS)
 }
 
-/// One event as it comes: a line for people, a JSON line or a YAML document for programs.
+/// Prints one event as it arrives: a line for humans, or a JSON line or YAML document for programs.
 fn tell(format: Format, event: &ClusterEvent) -> anyhow::Result<()> {
     match format {
         Format::Table => {

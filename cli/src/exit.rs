@@ -1,16 +1,16 @@
-//! Exit codes and the one place where an error becomes text.
+//! Exit codes, and the one place where an error becomes text.
 //!
 //! | code | meaning |
 //! |---|---|
-//! | 0 | done |
-//! | 1 | it was tried and failed |
-//! | 2 | wrong usage: a flag, an argument or an input file; nothing was done |
-//! | 3 | no such thing |
+//! | 0 | success |
+//! | 1 | the operation failed |
+//! | 2 | usage error in a flag, an argument or an input file; nothing was done |
+//! | 3 | not found |
 //! | 4 | master, agent or framework cannot be reached |
 //!
-//! `allot run`, `allot task exec`, `allot task attach` and `allot spark wait` end with the exit code
-//! of what ran instead (128 + N after signal N), and with 200 plus the code above when they
-//! fail themselves.
+//! `allot run`, `allot task exec`, `allot task attach` and `allot spark wait` instead exit with the
+//! code of the program that ran (128 + N after signal N), and with 200 plus the code above when
+//! they fail themselves.
 
 use std::process::ExitCode;
 
@@ -20,18 +20,19 @@ pub(crate) use allotment_operator::failure::{Failure, is_closed_pipe, usage};
 
 use crate::output;
 
-/// An exit status as the system counts it.
+/// Converts a numeric status to an exit code.
 pub(crate) fn status(status: i32) -> ExitCode {
     ExitCode::from(u8::try_from(status).unwrap_or(1))
 }
 
-/// Failures of commands that pass on the code of another one end with this plus the code that any
-/// other command would have ended with, so that they cannot be taken for the other's codes.
+/// The offset that a command adds to its own failure codes if it forwards another program's exit
+/// code, so that the two cannot be confused.
 const OWN_FAILURE: u8 = 200;
-/// What a shell reports after a closed pipe.
+/// The exit code that a shell reports after a closed pipe.
 const PIPE_CLOSED: u8 = 128 + 13;
 
-/// How to exit with the code of another command, or with why there is none.
+/// The exit code for a command that forwards another program's code, or that failed before it had
+/// one.
 pub(crate) fn of_command(ended: anyhow::Result<u8>) -> ExitCode {
     let error = match ended {
         Ok(code) => return ExitCode::from(code),
@@ -65,9 +66,9 @@ fn code_of(error: &anyhow::Error) -> u8 {
     failure.as_ref().map_or(1, Failure::code)
 }
 
-/// Prints the error chain as one line on stderr and says which code to exit with.
+/// Prints the error chain as one line on stderr and returns the exit code.
 ///
-/// A reader that closed the pipe (`allot task list | head`) wants no message.
+/// Nothing is printed if the reader closed the pipe (`allot task list | head`).
 pub(crate) fn report(error: &anyhow::Error) -> ExitCode {
     if is_closed_pipe(error) {
         return ExitCode::SUCCESS;

@@ -1,4 +1,4 @@
-//! Asks registered frameworks about their work, through `GET /v1/why`.
+//! Queries registered frameworks about their work, through `GET /v1/why`.
 
 use std::time::Duration;
 
@@ -13,9 +13,9 @@ use crate::http;
 use crate::output::{self, Format};
 use crate::rpc::Peer;
 
-/// How long a framework that was not named may take.
+/// The timeout for a framework that the user did not name explicitly.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// How many frameworks are asked at a time.
+/// How many frameworks are queried concurrently.
 const PARALLEL: usize = 32;
 /// How many units of work `allot why framework NAME` lists.
 const LISTED_MAX: usize = 10;
@@ -62,7 +62,8 @@ impl Serving {
         Ok(reply.ok()?.json::<Report>()?.items)
     }
 
-    /// The same, with nothing for a framework that is away or has no `/v1/why`.
+    /// Like `explain`, but returns nothing for a framework that is disconnected or has no
+    /// `/v1/why`.
     async fn try_explain(&self, subject: Option<&str>) -> Vec<Explanation> {
         if !self.is_connected {
             return Vec::new();
@@ -86,7 +87,7 @@ impl Serving {
     }
 }
 
-/// What any framework knows by this name.
+/// Collects every framework's explanations for this name.
 pub(crate) async fn search(all: &[Serving], subject: &str) -> Vec<Explanation> {
     let requests = stream::iter(all).map(|framework| framework.try_explain(Some(subject)));
     requests.buffered(PARALLEL).concat().await

@@ -1,4 +1,4 @@
-//! Files that people wrote, read as they saved them.
+//! Reading of user-written text files.
 
 use std::path::Path;
 
@@ -6,10 +6,11 @@ use allotment_types::text;
 
 use crate::exit::Failure;
 
-/// The text of a file, whatever editor saved it; `what` names it in a refusal, as "the scenario".
+/// Reads a text file in any encoding that editors commonly use. `what` names the file in errors,
+/// for example "the scenario".
 ///
 /// # Errors
-/// [`Failure::Usage`] with the file and what is wrong with it.
+/// [`Failure::Usage`] with the path and the cause.
 pub(crate) fn text(what: &str, file: &Path) -> Result<String, Failure> {
     let refused =
         |why: String| Failure::Usage(format!("cannot read {what} {}: {why}", file.display()));
@@ -18,7 +19,7 @@ pub(crate) fn text(what: &str, file: &Path) -> Result<String, Failure> {
     Ok(text.into_owned())
 }
 
-/// A private file that can take the place of `file`.
+/// Creates a private temporary file that can be renamed to `file`.
 pub(crate) fn temporary_beside(file: &Path) -> anyhow::Result<tempfile::NamedTempFile> {
     let directory = file.parent().filter(|it| !it.as_os_str().is_empty());
     let created = tempfile::NamedTempFile::new_in(directory.unwrap_or_else(|| Path::new(".")));

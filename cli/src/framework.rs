@@ -1,4 +1,4 @@
-//! `allot framework`: who is offered the cluster's resources.
+//! `allot framework`: lists and removes the frameworks that receive offers.
 
 use std::process::ExitCode;
 

@@ -113,7 +113,7 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The nodes that were named, or all that answer.
+/// The specified nodes, or all registered nodes.
 async fn chosen(ctx: &Context, names: &[String]) -> anyhow::Result<Vec<AgentView>> {
     let all = allotment_operator::node::agents(ctx).await?;
     if names.is_empty() {
@@ -182,7 +182,8 @@ async fn pull(node: &AgentView, image: &str, anew: bool) -> Result<String, Strin
     ))
 }
 
-/// What was done, or whether the node has no such image and what it said.
+/// Removes an image from a node. Returns a confirmation, or else whether the image was not found
+/// and the error message.
 async fn remove(node: &AgentView, image: &str) -> Result<String, (bool, String)> {
     let client = client(node).await;
     let mut client = client.map_err(|error| (false, format!("{error:#}")))?;
@@ -201,7 +202,7 @@ async fn remove(node: &AgentView, image: &str) -> Result<String, (bool, String)>
     }
 }
 
-/// Prints what came of each node; fails when one did.
+/// Prints the result for each node, and fails if any node failed.
 fn told(said: Vec<Result<String, String>>) -> anyhow::Result<ExitCode> {
     let mut failed = Vec::new();
     for said in said {

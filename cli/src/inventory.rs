@@ -69,7 +69,7 @@ pub(crate) struct Volume {
     pub(crate) tasks: Vec<String>,
     #[serde(skip)]
     pub(crate) data: Option<VolumeRef>,
-    /// With the URLs of their frameworks.
+    /// The claims on the volume, each with the URL of its framework.
     #[serde(skip)]
     pub(crate) claims: Vec<(String, VolumeClaim)>,
 }
@@ -105,7 +105,7 @@ impl Volume {
         }
     }
 
-    /// The reference for its agent, or why its files cannot be reached.
+    /// The volume's reference on its agent. Fails with the reason if its files are unreachable.
     pub(crate) fn files(&self) -> anyhow::Result<&VolumeRef> {
         let (id, node) = (&self.id, &self.node);
         match (&self.data, self.state) {
@@ -122,7 +122,7 @@ impl Volume {
         }
     }
 
-    /// Tells its framework, if it has one, that the data is on `agent`, or abandoned.
+    /// Notifies the volume's framework, if any, that the data is on `agent`, or abandoned.
     pub(crate) async fn reassign(
         &self,
         agent: Option<&AgentView>,
@@ -146,7 +146,7 @@ impl Volume {
 #[derive(Debug)]
 pub(crate) struct Inventory {
     pub(crate) volumes: Vec<Volume>,
-    /// A sentence for each agent that did not respond.
+    /// A warning for each agent that did not respond.
     pub(crate) gaps: Vec<String>,
     agents: Vec<AgentView>,
 }
@@ -178,7 +178,7 @@ impl Inventory {
         let is_wanted = |agent: &str| only.is_none_or(|only| only == agent);
         let mut agents = allotment_operator::node::agents(ctx).await?;
         agents.retain(|agent| is_wanted(&agent.id));
-        // Agents come first: a framework stores its claim before it creates a volume, so a new
+        // Query the agents first: a framework stores its claim before it creates a volume, so a new
         // volume never looks like an orphan.
         let listings = stream::iter(&agents).map(|agent| volumes_of(agent, measure));
         let listings: Vec<_> = listings.buffered(REQUESTS_AT_ONCE).collect().await;
@@ -267,7 +267,8 @@ impl Inventory {
         let is_owner = |owner: &String| owner == asked || owner.strip_prefix('/') == Some(asked);
         let is_named = |it: &&Volume| it.id == *asked || it.owner.as_ref().is_some_and(is_owner);
         let mut found: Vec<&Volume> = there.clone().filter(is_named).collect();
-        // A short name, such as `db`, occurs in some random id.
+        // Match substrings only for long names: a short one, such as `db`, may occur in a random
+        // ID.
         if found.is_empty() && asked.len() >= 8 {
             found.extend(there.filter(|it| it.id.contains(asked)));
         }
@@ -331,7 +332,7 @@ pub(crate) struct Selector {
     pub(crate) node: Option<String>,
 }
 
-/// How many volumes a warning names.
+/// The maximum number of volumes that a warning names.
 const NAMED_MAX: usize = 10;
 
 /// Whether `owner` has a volume whose data is gone.

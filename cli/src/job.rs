@@ -1,9 +1,9 @@
 //! `allot job`: the batch queue.
 //!
-//! - [`submit`]: submit files and single commands, read on this side.
-//! - [`account`]: who uses the queue. [`dag`]: graphs of jobs.
+//! - [`submit`]: submit files and single commands, parsed on the client.
+//! - [`account`]: fair-share accounts. [`dag`]: DAG workflows.
 //! - [`list`]: clusters, jobs and the history.
-//! - [`follow`]: waiting for jobs and reading what they write.
+//! - [`follow`]: waiting for jobs and reading their output.
 //! - `host`: the connection and the terminal that the batch crate's commands are given.
 
 mod account;

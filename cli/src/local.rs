@@ -1,4 +1,4 @@
-//! `allot local`: the whole cluster in one process and one folder.
+//! `allot local`: the whole cluster in one process and one directory.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -59,18 +59,18 @@ pub(crate) struct Args {
     allocator: components::allocator::Flags,
 }
 
-/// Runs the cluster until SIGINT, SIGTERM or the death of a role.
+/// Runs the cluster until SIGINT, SIGTERM or the failure of a component.
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let mut ended = std::pin::pin!(signals::ended()?);
     let settings = settings(args)?;
-    // All agents share the machine, so one of them speaks for all.
+    // All agents share the machine, so the note is printed only for the first.
     let mut noted = false;
     let mut is_past_batch = false;
     let on_ready = |role: &Role| {
         if role.name() == "agent" && !std::mem::replace(&mut noted, true) {
             components::note_missing_isolators(role);
         }
-        // Scripts may have read up to batch's line and closed their end.
+        // A script may have read up to the batch framework's line and then closed the pipe.
         let announced = role
             .announce()
             .or_else(|error| if is_past_batch { Ok(()) } else { Err(error) });
@@ -171,7 +171,7 @@ fn settings(args: Args) -> anyhow::Result<Settings> {
     })
 }
 
-/// Where each agent stands.
+/// The fault domain of each agent.
 fn domains(given: Vec<FaultDomain>, n_agents: usize) -> anyhow::Result<Vec<Option<FaultDomain>>> {
     match given.len() {
         0 => Ok(vec![None; n_agents]),

@@ -1,4 +1,4 @@
-//! Logs go to stderr, as lines for people; how much is chosen by `--log-level` or `ALLOT_LOG`.
+//! Human-readable logging to stderr. `--log-level` or `ALLOT_LOG` sets the level.
 
 use std::io::IsTerminal as _;
 
@@ -18,7 +18,7 @@ pub(crate) fn start(filter: &str) -> anyhow::Result<()> {
              debug, trace, or a list such as warn,allotment_master=debug"
         ))
     };
-    // A lone word would pass as a filter for a module of that name: it is a typo.
+    // A single word that is not a level is a typo, although it would parse as a module filter.
     if !filter.contains('=') && filter.parse::<LevelFilter>().is_err() {
         return Err(wrong().into());
     }

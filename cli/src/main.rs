@@ -67,10 +67,12 @@ use std::process::ExitCode;
 
 use allotment_operator::{clock, discover, http, leader, rpc};
 
-/// Masters and agents make many small messages on several threads at once, and glibc lets the heaps
-/// of threads grow by one `mprotect` after the other: a fifth of a leader's time. One after the other
-/// on two cores, `allot-bench masters rate` came to 35,700 launches a second with glibc, 53,600 with
-/// mimalloc and 60,600 with jemalloc, which takes a tenth more memory at rest.
+/// The allocator is replaced because masters and agents create many small messages on several
+/// threads, and glibc grows each thread's heap with repeated `mprotect` calls: a fifth of a
+/// leader's time.
+///
+/// Run in sequence on two cores, `allot-bench masters rate` reached 35,700 launches per second with
+/// glibc, 53,600 with mimalloc and 60,600 with jemalloc, which uses a tenth more memory at rest.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -79,7 +81,7 @@ fn main() -> ExitCode {
     if let Some(runtime) = cli::worker_runtime(std::env::args_os()) {
         return allotment_functions::worker::main(runtime).into();
     }
-    // The launcher is one small process without threads: it must not get further than this.
+    // The launcher must stay a small single-threaded process, so it returns before any other setup.
     if let Some(socket) = cli::launcher_socket(std::env::args()) {
         return exit::status(allotment_agent::launcher_main(socket));
     }
@@ -90,7 +92,7 @@ fn main() -> ExitCode {
         // Its standard streams are sockets, so it cannot print an error.
         return exit::status(allotment_agent::standby_main(folder.as_ref()).map_or(1, |()| 0));
     }
-    // Under the name of one of HTCondor's commands it is that command.
+    // When invoked under the name of an HTCondor command, act as that command.
     if let Some(tool) = condor::called(std::env::args_os().next()) {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -107,7 +109,7 @@ fn main() -> ExitCode {
     if let Err(error) = logging::start(&cli.log_level) {
         return exit::report(&error);
     }
-    // A command asks a question or two: threads would cost more than they give.
+    // A client command makes only a few requests, so extra threads would cost more than they gain.
     let mut runtime = if cli.serves() {
         tokio::runtime::Builder::new_multi_thread()
     } else {

@@ -18,7 +18,7 @@ pub(crate) struct Args {
     markdown: Option<PathBuf>,
 }
 
-/// Prints the page of `allot` itself for `man --local-file -`, or writes all.
+/// Prints the man page of `allot` itself for `man --local-file -`, or writes all pages.
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let command = cli::command();
     let Some(folder) = args.all.as_ref().or(args.markdown.as_ref()) else {

@@ -30,7 +30,7 @@ use crate::function_client::settings::Settings;
 use crate::output::{self, Format};
 use crate::signals;
 
-/// What a shell reports after Ctrl-C.
+/// The exit code that a shell reports after Ctrl-C.
 const INTERRUPTED: u8 = 130;
 /// The framework also deletes a temporary function by itself, so the command need not wait long.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -65,7 +65,7 @@ pub(crate) struct Args {
 }
 
 impl Args {
-    /// The files that the command names, and those of `--send`.
+    /// Packs the files that the command names, and those of `--send`.
     fn pack_command(&self) -> anyhow::Result<Vec<u8>> {
         let mut packer = Packer::default();
         let named = self

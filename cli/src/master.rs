@@ -1,4 +1,4 @@
-//! `allot master list` and its siblings: the masters of a cluster, and the registry they keep.
+//! `allot master list` and related commands: the masters of a cluster, and their registry.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -40,7 +40,7 @@ pub(crate) enum Command {
     #[command(visible_alias = "rm")]
     Remove {
         /// Master address or id
-        // Not `master`: that is the flag which names the cluster.
+        // The argument's id cannot be `master`, which is the flag that selects the cluster.
         #[arg(id = "member", value_name = "MASTER")]
         master: String,
     },
@@ -96,7 +96,7 @@ pub(crate) async fn run(ctx: &Context, command: Command) -> anyhow::Result<ExitC
     Ok(ExitCode::SUCCESS)
 }
 
-/// Addresses are named as listings print them.
+/// Normalizes an address to the form that listings print.
 fn bare(master: &str) -> String {
     let master = master.trim_end_matches('/');
     master.strip_prefix("http://").unwrap_or(master).to_owned()
@@ -109,7 +109,8 @@ async fn change(ctx: &Context, change: Change) -> anyhow::Result<()> {
     };
     let answer = client.change(request).await;
     let answer = answer.map_err(|status| match status.code() {
-        // Not that the master cannot be reached: it says why it would not.
+        // Here `Unavailable` does not mean unreachable: the message explains why the master
+        // rejected the change.
         tonic::Code::Unavailable => anyhow::anyhow!(status.message().to_owned()),
         _ => ctx.refused(&status),
     })?;
@@ -149,7 +150,7 @@ async fn backup(ctx: &Context, file: PathBuf) -> anyhow::Result<()> {
         private::restrict_stdout();
         return output::bytes(&bytes);
     }
-    // Whole or not at all, so that a backup is never a part of one.
+    // Write to a temporary file and rename it, so that a backup is never partial.
     let mut unfinished = file.clone().into_os_string();
     unfinished.push(".new");
     let written = std::fs::File::create(&unfinished)
@@ -172,7 +173,7 @@ async fn restore(file: PathBuf, data: Option<PathBuf>) -> anyhow::Result<()> {
     let bytes = std::fs::read(&file).with_context(|| format!("cannot read {}", file.display()))?;
     let folder = data.clone();
     let restored = tokio::task::spawn_blocking(move || {
-        // It notes its real address as soon as it serves.
+        // The address is a placeholder. The master records its real address as soon as it starts.
         allotment_master::restore(&folder, bytes, "127.0.0.1:5050")
     });
     restored.await??;

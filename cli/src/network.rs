@@ -80,7 +80,8 @@ async fn show(ctx: &Context, name: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Of the services that match, the only one, or the one whose name leaves out the least.
+/// Selects among matching services: the only match, or the one whose name has the fewest extra
+/// segments.
 fn pick<'a>(
     name: &str,
     found: &'a [NetworkServiceView],
@@ -116,7 +117,8 @@ fn section<R: Row>(rows: &[R]) -> anyhow::Result<()> {
     output::rows(Format::Table, rows)
 }
 
-/// Below the tables, where their fixes are not cut to the terminal's width.
+/// Prints the problems below the tables, where their fixes are not truncated to the terminal's
+/// width.
 fn problems(problems: &[NetworkProblem]) -> anyhow::Result<()> {
     if problems.is_empty() {
         return output::line("\nno problems");

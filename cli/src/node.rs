@@ -1,4 +1,4 @@
-//! `allot node`: the agents of the cluster, and what operators want of them.
+//! `allot node`: lists and manages the agents of the cluster.
 
 mod drain;
 
@@ -179,7 +179,7 @@ async fn set(ctx: &Context, node: &str, activity: Activity) -> anyhow::Result<()
     show(ctx, &answer.map_err(|s| ctx.refused(&s))?.into_inner())
 }
 
-/// Seconds since the Unix epoch.
+/// The start of a maintenance window, in seconds since the Unix epoch.
 fn start(after: Option<Duration>, at: Option<jiff::Timestamp>) -> f64 {
     let at = at.unwrap_or_else(jiff::Timestamp::now);
     at.as_duration().as_secs_f64() + after.unwrap_or_default().as_secs_f64()
@@ -263,7 +263,7 @@ fn show(ctx: &Context, agent: &AgentView) -> anyhow::Result<()> {
     )
 }
 
-/// The state for people. JSON keeps the state of the connection in `state`.
+/// The state to display. In JSON, `state` stays the state of the connection.
 fn state(agent: &AgentView) -> &str {
     let is_full = agent
         .host

@@ -1,9 +1,9 @@
-//! How anything reaches the user: listings and single things as table, JSON or YAML.
+//! All output to the user: lists and single objects as a table, JSON or YAML.
 //!
-//! Tables are for people: aligned, short, coloured on a terminal only (and never with
-//! `NO_COLOR`), and as wide as it. JSON and YAML carry everything, under stable names.
+//! Tables are for humans: aligned, short, fitted to the terminal's width, and coloured only on a
+//! terminal (never with `NO_COLOR`). JSON and YAML contain everything, under stable names.
 //!
-//! - `table`: columns in the width there is. `time`: instants and durations.
+//! - `table`: fits columns to the available width. `time`: instants and durations.
 
 mod progress;
 mod table;
@@ -30,16 +30,16 @@ pub(crate) enum Format {
     Yaml,
 }
 
-/// One row of a listing: serialized whole for programs, as cells for people.
+/// One row of a listing: fully serialized for programs, and as cells for humans.
 pub(crate) trait Row: Serialize {
-    /// The header; a name that begins with `>` stands over right-aligned numbers.
+    /// The header. A name that starts with `>` marks a column of right-aligned numbers.
     const COLUMNS: &'static [&'static str];
 
     /// One cell per column.
     fn cells(&self) -> Vec<Cell>;
 }
 
-/// What a cell means, which decides its colour.
+/// The status that a cell reports, which determines its colour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tone {
     Plain,
@@ -57,13 +57,13 @@ pub(crate) struct Cell {
 }
 
 impl Cell {
-    /// A cell with a meaning.
+    /// A cell with a tone.
     pub(crate) fn new(text: impl Into<String>, tone: Tone) -> Self {
         let text = readable(&text.into());
         Self { text, tone }
     }
 
-    /// The text in the colour of its meaning.
+    /// The text in the colour of its tone.
     pub(crate) fn painted(&self, colours: bool) -> String {
         paint(&self.text, self.tone, colours)
     }
@@ -75,8 +75,8 @@ impl<T: Into<String>> From<T> for Cell {
     }
 }
 
-/// One line for people of what was said elsewhere: instants as local times, and no character that
-/// tells the terminal to do something.
+/// Sanitizes external text into one line for display: instants become local times, and terminal
+/// control characters become spaces.
 pub(crate) fn readable(text: &str) -> String {
     time::with_local_times(&text.replace(is_command, " "))
 }
@@ -87,7 +87,7 @@ pub(crate) fn lines(text: &str) -> String {
     lines.join("\n")
 }
 
-/// Control characters, line separators, and those that turn the direction of the text around them.
+/// Whether `c` is a control character, a line separator or a bidirectional text control.
 pub(crate) fn is_command(c: char) -> bool {
     c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
@@ -122,7 +122,7 @@ fn pace(text: &str) -> Result<u32, String> {
     }
 }
 
-/// Prints a listing, again and again with `--watch`.
+/// Prints a listing, repeatedly with `--watch`.
 pub(crate) async fn listing<R: Row>(
     format: Format,
     watch: Watch,
@@ -164,25 +164,26 @@ pub(crate) fn cells(columns: &[&str], rows: &[Vec<Cell>]) -> anyhow::Result<()> 
     line(&paint(&more, Tone::Dim, colours))
 }
 
-/// Whether the user asked for whole tables.
+/// Whether the user asked for untruncated tables.
 static WIDE: AtomicBool = AtomicBool::new(false);
 
-/// Shortens no table from now on.
+/// Disables the truncation of tables from now on.
 pub(crate) fn shorten_nothing() {
     WIDE.store(true, Ordering::Relaxed);
 }
 
-/// How many characters a line has: no limit but on a terminal.
+/// The terminal's width in characters. `None` if there is no limit, as when stdout is not a
+/// terminal.
 fn room() -> Option<usize> {
     if WIDE.load(Ordering::Relaxed) || !std::io::stdout().is_terminal() {
         return None;
     }
     let (_, columns) = Term::stdout().size_checked()?;
-    // Terminals of programs often have no size.
+    // Pseudo-terminals that programs create often have no size.
     (columns > 0).then(|| columns.into())
 }
 
-/// Prints one thing: as aligned `name  value` lines for people, whole for programs.
+/// Prints one object: as aligned `name  value` lines for humans, or fully serialized for programs.
 pub(crate) fn one<T: Serialize>(
     format: Format,
     thing: &T,
@@ -215,12 +216,12 @@ pub(crate) fn line(what: &str) -> anyhow::Result<()> {
     text(&format!("{what}\n"))
 }
 
-/// Prints text on stdout, at once.
+/// Prints text on stdout and flushes it.
 pub(crate) fn text(what: &str) -> anyhow::Result<()> {
     bytes(what.as_bytes())
 }
 
-/// Writes bytes on stdout, at once.
+/// Writes bytes to stdout and flushes it.
 pub(crate) fn bytes(what: &[u8]) -> anyhow::Result<()> {
     let mut out = std::io::stdout().lock();
     out.write_all(what)
@@ -228,7 +229,7 @@ pub(crate) fn bytes(what: &[u8]) -> anyhow::Result<()> {
         .context("cannot write to stdout")
 }
 
-/// Writes bytes on stderr; what cannot be written there has nowhere to go.
+/// Writes bytes to stderr. Errors are ignored, because there is nowhere to report them.
 pub(crate) fn error_bytes(what: &[u8]) {
     let mut out = std::io::stderr().lock();
     let _unwritable = out.write_all(what).and_then(|()| out.flush());

@@ -18,7 +18,7 @@ use crate::http::{self, Reply};
 use crate::output::{self, Format, Watch};
 use crate::rpc::Peer;
 
-/// Between two looks at a pool that is being removed.
+/// The poll interval for a pool that is being removed.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Arguments of `allot pool`.
@@ -137,7 +137,7 @@ async fn ask(
     http::request(Peer::Pools, method, &format!("{url}/v1/pools{path}"), body).await
 }
 
-/// Waits until the pool is gone, and says on stderr what delays that.
+/// Waits until the pool is gone, and reports the cause of any delay on stderr.
 async fn await_removal(ctx: &Context, name: &str) -> anyhow::Result<()> {
     const QUIET_LOOKS: u64 = 10;
     let (mut said, mut n_looks) = (String::new(), 0);
@@ -148,7 +148,7 @@ async fn await_removal(ctx: &Context, name: &str) -> anyhow::Result<()> {
             return Ok(());
         }
         let pool: PoolView = reply.ok()?.json()?;
-        // An empty agent retires for a moment too.
+        // An empty agent is also briefly in the retiring state.
         let is_slow = n_looks > QUIET_LOOKS;
         n_looks += 1;
         let mut machines = pool.machines.iter();

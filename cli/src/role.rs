@@ -1,4 +1,5 @@
-//! `allot role`: who shares the cluster, how it is shared at this moment, and how it should be.
+//! `allot role`: the roles that share the cluster, their current shares, and their weights and
+//! quotas.
 
 mod demand;
 
@@ -237,7 +238,7 @@ impl Row for RoleView {
     }
 }
 
-/// A role as far as its quota goes.
+/// A role's row in the quota table.
 #[derive(Debug, serde::Serialize)]
 #[serde(transparent)]
 struct QuotaRow(RoleView);

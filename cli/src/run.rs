@@ -32,19 +32,20 @@ use crate::output::{self, Progress, status_line as note};
 use streams::Streams;
 use terminal::Typing;
 
-/// What a shell reports after Ctrl-C and SIGTERM.
+/// The exit codes that a shell reports after Ctrl-C and SIGTERM.
 const INTERRUPTED: u8 = 128 + 2;
 const TERMINATED: u8 = 128 + 15;
 
-/// Nobody wants to read why a task waited for half a second.
+/// The delay before the first explanation of a wait. A wait of half a second needs none.
 const FIRST_NOTICE: Duration = Duration::from_secs(1);
 const NEXT_NOTICE: Duration = Duration::from_secs(5);
-/// Between SIGTERM and SIGKILL after Ctrl-C; a second Ctrl-C ends the wait.
+/// The grace period between SIGTERM and SIGKILL after Ctrl-C. A second Ctrl-C ends it.
 const KILL_GRACE: Duration = Duration::from_secs(5);
-/// A master may restart under a running task; a killed `allot run` must not leave one behind.
+/// Long enough for a master to restart under a running task, and short so that a killed `allot run`
+/// does not leave its task behind.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(10);
 const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-/// For what a command says at its terminal right before its end.
+/// How long to wait for the terminal output that a command writes just before it exits.
 const LAST_WORDS: Duration = Duration::from_secs(5);
 
 /// Arguments of `allot run`.
@@ -167,7 +168,7 @@ async fn try_run(ctx: &Context, args: Args) -> anyhow::Result<u8> {
         Ok(()) => job.finish().await,
         Err(error) => Err(error),
     };
-    // Whatever happened: nothing of this run stays in the cluster.
+    // Whatever the outcome, remove everything of this run from the cluster.
     if job.scheduler.framework().is_some() {
         let teardown = tokio::time::timeout(TEARDOWN_TIMEOUT, job.scheduler.teardown());
         if teardown.await.is_err() {
@@ -194,7 +195,7 @@ impl Signals {
         })
     }
 
-    /// The exit code that the next signal asks for.
+    /// Waits for the next signal and returns its exit code.
     async fn next(&mut self) -> u8 {
         tokio::select! {
             _ = self.interrupt.recv() => INTERRUPTED,
@@ -210,17 +211,17 @@ struct Job<'a> {
     typing: Typing,
     progress: Progress,
     streams: Option<Streams>,
-    /// The exit code of the last signal that we got.
+    /// The exit code for the last signal that was received.
     signalled: Option<u8>,
     n_signals: u32,
-    /// Masters that did not let this run in.
+    /// The number of masters at which the subscription failed.
     n_unreached: usize,
-    /// The last notice, so that the same is not said twice.
+    /// The last notice, so that it is not printed twice.
     told: String,
 }
 
 impl Job<'_> {
-    /// Runs until the task has ended, or was called off before it began.
+    /// Runs until the task has ended, or was cancelled before it started.
     async fn until_ended(&mut self, signals: &mut Signals) -> anyhow::Result<()> {
         let mut notice = Instant::now() + FIRST_NOTICE;
         let mut events = Vec::new();
@@ -228,7 +229,8 @@ impl Job<'_> {
             match self.once.stage() {
                 Stage::Ended { .. } => return Ok(()),
                 Stage::Waiting if self.signalled.is_some() => return Ok(()),
-                // Neither asking nor force helped; the teardown tells the agent when it is back.
+                // Neither the graceful nor the forced kill worked. The teardown reaches the agent
+                // when it reconnects.
                 _ if self.n_signals > 2 => return Ok(()),
                 Stage::Running { agent_url } if self.typing.shows() => {
                     if let Some(framework) = self.scheduler.framework() {
@@ -285,7 +287,8 @@ impl Job<'_> {
         }
     }
 
-    /// Our reader is gone: so is the reason to go on.
+    /// Kills the task after its output could not be delivered, since there is no reason to
+    /// continue.
     async fn unread(&mut self, error: anyhow::Error) -> anyhow::Result<()> {
         self.once.kill(Duration::ZERO);
         self.send_calls().await?;
@@ -295,11 +298,12 @@ impl Job<'_> {
     async fn on_event(&mut self, event: Event) -> anyhow::Result<()> {
         match &event {
             Event::Disconnected { reason } if self.scheduler.framework().is_none() => {
-                // It knows of one master what every other command says of all of them.
+                // The scheduler's error covers only one master. This call reports on all of them,
+                // as other commands do.
                 self.ctx.operator().await?;
                 self.n_unreached += 1;
                 if self.n_unreached < self.ctx.masters.len() {
-                    // Another one is asked next.
+                    // The scheduler tries the next master.
                     return Ok(());
                 }
                 let advice = "or select another with --master or ALLOT_MASTER";
@@ -320,7 +324,7 @@ impl Job<'_> {
                 note("the task's agent is unreachable; waiting for it to reconnect");
             }
             Event::Update(update) if update.state == TaskState::TaskStarting => {
-                // Its image is on its way, for example.
+                // For example, its image is being pulled.
                 if let Some(message) = &update.message {
                     self.progress.tell(message);
                 }
@@ -371,11 +375,11 @@ impl Job<'_> {
         }
     }
 
-    /// Says, once for each reason, what the task waits for.
+    /// Prints what the task is waiting for, once for each reason.
     async fn explain(&mut self) {
         let text = match reasons(self.ctx, &self.scheduler, &self.once).await {
             Ok(text) => text,
-            // Nothing is worse than before: the task waits, and nobody knows why.
+            // Not fatal: the task keeps waiting, only without an explanation.
             Err(error) => format!("waiting for an offer; cannot determine why: {error:#}"),
         };
         if text != self.told {
@@ -384,7 +388,7 @@ impl Job<'_> {
         }
     }
 
-    /// Copies what is left of the output and says with which code to exit.
+    /// Copies the remaining output and returns the exit code.
     async fn finish(&mut self) -> anyhow::Result<u8> {
         let Stage::Ended { agent_url, update } = self.once.stage() else {
             return Ok(self.signalled.unwrap_or(INTERRUPTED));
@@ -414,7 +418,7 @@ impl Job<'_> {
     }
 }
 
-/// Waits until copying the output fails; for ever when nothing is copied.
+/// Waits until copying the output fails. Never returns if nothing is being copied.
 async fn failed(streams: Option<&mut Streams>) -> anyhow::Error {
     match streams {
         Some(streams) => streams.failed().await,
@@ -422,7 +426,7 @@ async fn failed(streams: Option<&mut Streams>) -> anyhow::Error {
     }
 }
 
-/// What an ended task means for our own exit code.
+/// The exit code of this process for a task that has ended.
 fn exit_code(update: &Update, signalled: Option<u8>) -> anyhow::Result<u8> {
     let exit = update.exit.as_ref();
     let code = exit.and_then(|exit| exit.code);
@@ -434,7 +438,7 @@ fn exit_code(update: &Update, signalled: Option<u8>) -> anyhow::Result<u8> {
     let message = update.message.as_deref().unwrap_or(state);
     match (code, signal) {
         (Some(code), _) => {
-            // The code speaks for itself, unless the agent adds something: a full disk.
+            // The exit code needs no message, unless the agent adds a remark such as a full disk.
             if split_detail(message).is_some() {
                 output::complain(message);
             }

@@ -1,8 +1,8 @@
 //! `allot serve`: a small static file server, a real HTTP server for examples and tests.
 //!
-//! GET and HEAD of regular files below one directory; `index.html` or a listing for directories.
-//! Nothing outside the directory is served, whether asked by `..` or led to by a symbolic link.
-//! Ranges, caching and TLS are left to real web servers.
+//! It handles GET and HEAD of regular files below one directory, and serves `index.html` or a
+//! listing for directories. Nothing outside the directory is served, whether through `..` or
+//! through a symbolic link. Ranges, caching and TLS are not supported.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -90,7 +90,7 @@ async fn answer(State(root): State<Arc<PathBuf>>, request: Request) -> Response 
         return file(&path).await;
     }
     if !asked.ends_with('/') {
-        // Relative links of a listing only work below a slash.
+        // The relative links of a listing only work if the path ends with a slash.
         let location = format!("{asked}/");
         return respond(StatusCode::MOVED_PERMANENTLY, "text/plain", Body::empty())
             .map(|response| with_header(response, header::LOCATION, &location))
@@ -102,8 +102,8 @@ async fn answer(State(root): State<Arc<PathBuf>>, request: Request) -> Response 
     }
 }
 
-/// The file or directory that a request path names, with every link followed; `None` when there
-/// is none or it lies outside `root`.
+/// The file or directory that a request path names, with all symlinks resolved. `None` if it does
+/// not exist or is outside `root`.
 async fn resolve(root: &Path, asked: &str) -> Option<PathBuf> {
     let decoded = percent_decode(asked)?;
     let mut path = root.to_owned();

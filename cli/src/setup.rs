@@ -1,8 +1,9 @@
-//! `allot setup`: from an installed program to a machine of a secured cluster.
+//! `allot setup`: makes a machine with the installed program a member of a secured cluster.
 //!
-//! Three questions, each with a flag: which cluster, under which name, and what runs here. Then the
-//! first machine makes an authority, every role gets a certificate, and systemd starts the units. What
-//! was written can be read and changed: `/etc/allot/env` and the units themselves.
+//! It asks three questions, each of which has a flag: the cluster, the machine's name and the
+//! components to run. The first machine then creates a CA, every component gets a certificate, and
+//! systemd starts the units. The results can be read and edited: `/etc/allot/env` and the units
+//! themselves.
 
 mod environment;
 
@@ -28,17 +29,17 @@ use crate::credentials::ADMIN;
 use crate::exit::Failure;
 use crate::{clock, credentials, output, rpc};
 
-/// What the units read.
+/// The environment file that the units read.
 const ENVIRONMENT: &str = "/etc/allot/env";
-/// What masters show each other.
+/// The shared secret with which masters authenticate to each other.
 const SECRET: &str = "/etc/allot/secret";
-/// Certificates of those who have no folder that only they may read.
+/// The certificates of components that have no private directory of their own.
 const KEYS: &str = "/etc/allot/keys";
-/// As whom everything but agents runs.
+/// The user of all components except agents.
 const USER: &str = "allot";
-/// As whom tasks run that name no user.
+/// The user of tasks that specify none.
 const TASK_USER: &str = "allot-task";
-/// How long the first master may take to have an authority.
+/// How long the first master may take to create its CA.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const MASTER_PORT: u16 = 5050;
 
@@ -58,7 +59,7 @@ pub(crate) struct Args {
     roles: Vec<Unit>,
 }
 
-/// A role with a unit of systemd's.
+/// A component that has a systemd unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Unit {
     Master,
@@ -110,7 +111,7 @@ impl Unit {
         }
     }
 
-    /// Where its certificate is, and whose file that is.
+    /// The path of its credentials file, and the file's owner.
     fn key(self) -> (String, &'static str) {
         match self {
             Self::Agent => ("/var/lib/allot/agent/credentials.pem".to_owned(), "root"),
@@ -125,7 +126,7 @@ impl fmt::Display for Unit {
     }
 }
 
-/// What is to be set up.
+/// The cluster, name and components to set up.
 #[derive(Debug)]
 struct Plan {
     join: Option<Invitation>,
@@ -133,7 +134,7 @@ struct Plan {
     roles: Vec<Unit>,
 }
 
-/// Asks a question where somebody can answer; an empty answer is the default.
+/// Asks a question on the terminal. An empty answer selects the default.
 fn ask(question: &str, default: &str) -> anyhow::Result<String> {
     let mut terminal = std::io::stderr();
     write!(terminal, "{question} [{default}]: ")?;
@@ -248,7 +249,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Users, folders and units, as far as a package has not brought them.
+/// Creates the users, directories and units that a package has not already installed.
 fn prepare(plan: &Plan) -> anyhow::Result<()> {
     for user in [USER, TASK_USER] {
         if allotment_security::accounts::by_name(user)?.is_none() {
@@ -293,7 +294,8 @@ fn write_environment(plan: &Plan, masters: &[String], master_flags: &[&str]) -> 
     std::fs::write(ENVIRONMENT, file.text()).with_context(|| format!("cannot write {ENVIRONMENT}"))
 }
 
-/// The first machine: its master makes the authority, and everything else here is let in by it.
+/// Sets up the first machine: its master creates the CA, and the other local components enroll with
+/// it.
 async fn begin(plan: &Plan, masters: &[String]) -> anyhow::Result<()> {
     if !Path::new(SECRET).exists() {
         let secret = allotment_security::authority::random_hex(32)?;
@@ -325,7 +327,7 @@ async fn begin(plan: &Plan, masters: &[String]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A token for something that runs on this machine.
+/// Creates a join token for a component on this machine.
 async fn invite(masters: &[String], unit: Unit) -> anyhow::Result<Invitation> {
     let urls: Vec<String> = masters.iter().map(|master| base_url(master)).collect();
     let mut access = AccessClient::new(rpc::leader(&urls).await?);
@@ -344,7 +346,7 @@ async fn invite(masters: &[String], unit: Unit) -> anyhow::Result<Invitation> {
     Ok(token.parse().map_err(Failure::Usage)?)
 }
 
-/// What a framework may do that ships with Allotment.
+/// The permissions of a shipped framework.
 fn rights(unit: Unit) -> Vec<String> {
     if unit.kind() == Kind::Program {
         vec!["run".to_owned(), "as:*".to_owned()]
@@ -353,7 +355,8 @@ fn rights(unit: Unit) -> Vec<String> {
     }
 }
 
-/// Gets a certificate for a role and puts it where its unit looks; returns the masters.
+/// Obtains a certificate for a component and stores it where its unit expects it. Returns the
+/// masters.
 async fn join(plan: &Plan, unit: Unit, invitation: &Invitation) -> anyhow::Result<Vec<String>> {
     let (file, owner) = unit.key();
     let newcomer = EnrollmentRequest {
@@ -374,7 +377,7 @@ async fn join(plan: &Plan, unit: Unit, invitation: &Invitation) -> anyhow::Resul
 }
 
 fn write_secret(secret: &str) -> anyhow::Result<()> {
-    // Never open to others, not for a moment.
+    // Restrict the empty file first, so that the secret is never readable by others.
     let written = std::fs::write(SECRET, "").map(|()| give(SECRET, USER, 0o600));
     written.with_context(|| format!("cannot write {SECRET}"))??;
     Ok(std::fs::write(SECRET, format!("{secret}\n"))?)

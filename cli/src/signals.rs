@@ -1,4 +1,4 @@
-//! When the user or the system wants this process to end.
+//! The signals that stop this process.
 
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -16,7 +16,7 @@ pub(crate) fn ended() -> anyhow::Result<impl Future<Output = ()>> {
     })
 }
 
-/// Waits for SIGUSR1, with which an operator takes a role away for good.
+/// Waits for SIGUSR1, with which an operator removes a component permanently.
 pub(crate) fn removed() -> anyhow::Result<impl Future<Output = ()>> {
     let mut user_defined = signal(SignalKind::user_defined1())?;
     Ok(async move {

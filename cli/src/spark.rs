@@ -154,7 +154,8 @@ async fn about(ctx: &Context, method: Method, asked: &str) -> anyhow::Result<App
     ask(method, &format!("{url}/v1/applications/{id}")).await
 }
 
-/// The id that is meant. Names come again with each run: they mean what goes on, else the last run.
+/// Resolves an id or a name to an id. Names repeat across runs, so a name means the active run, or
+/// else the last one.
 fn pick(apps: Vec<AppView>, asked: &str) -> Result<String, Failure> {
     let asked = asked.strip_prefix("spark/").unwrap_or(asked);
     match select(apps, asked).as_slice() {
@@ -169,7 +170,7 @@ fn pick(apps: Vec<AppView>, asked: &str) -> Result<String, Failure> {
     }
 }
 
-/// The pod whose log is meant, and its task.
+/// The pod whose log is requested, and its task.
 fn writer<'a>(app: &'a AppView, executor: Option<&str>) -> Result<(&'a PodView, &'a str), Failure> {
     let launched = app
         .pods

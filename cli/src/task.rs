@@ -96,7 +96,7 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
             };
             let some_place = framework.is_some() || node.is_some();
             if some_place && chosen().await?.is_empty() {
-                // No tasks there, or no such place?
+                // Distinguish an empty result from an unknown framework or node.
                 if let Some(asked) = &framework {
                     allotment_operator::framework::find(ctx, asked).await?;
                 }
@@ -143,7 +143,7 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Whether a task belongs to what was asked for, by id, the beginning of it, or name.
+/// Whether a framework or node matches the filter, by id, id prefix or name.
 fn is_of(asked: Option<&str>, id: &str, name: &str) -> bool {
     asked.is_none_or(|asked| id.starts_with(asked) || name == asked)
 }
@@ -182,7 +182,7 @@ fn show(ctx: &Context, task: &TaskView) -> anyhow::Result<()> {
     )
 }
 
-/// How the main process ended, when it did.
+/// The exit status of the main process, if it has exited.
 fn end(task: &TaskView) -> Option<String> {
     match (task.exit_code, task.exit_signal) {
         (Some(code), _) => Some(format!("exit {code}")),

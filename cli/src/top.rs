@@ -1,7 +1,7 @@
-//! `allot top`: the cluster at a glance in a terminal, from the routes that the master's page asks.
+//! `allot top`: a terminal overview of the cluster, using the same routes as the master's web UI.
 //!
-//! - `keys`: what was typed. `place`: where the user is, and where a key leads. `screens`: what he sees
-//!   there.
+//! - `keys`: keyboard input. `place`: navigation state and key handling. `screens`: the content of
+//!   each screen.
 //! - `draw`: the layout. `terminal`: taking over and restoring the terminal.
 
 mod draw;
@@ -28,7 +28,7 @@ use terminal::FullScreen;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Asks the leader, whichever master that is.
+/// Queries a route on the leading master.
 async fn ask(ctx: &Context, route: &str) -> anyhow::Result<Value> {
     let at = async |master: &str| {
         http::request(
@@ -61,7 +61,7 @@ async fn fetch(ctx: &Context, place: Place) -> anyhow::Result<Known> {
         ..Known::default()
     };
     let filter = format!("text={}&skip={}", escaped(&place.search), place.skip);
-    // A part that cannot be had is a sentence in its place.
+    // A part that is unavailable is replaced with its error message.
     let part = async |route: String| {
         ask(ctx, &route)
             .await
@@ -92,7 +92,8 @@ async fn fetch(ctx: &Context, place: Place) -> anyhow::Result<Known> {
     Ok(known)
 }
 
-/// Runs `allot task exec`, whose reader of the keyboard ends with it; what it complained of.
+/// Runs `allot task exec` as a child process, so that its keyboard reader ends with it. Returns its
+/// error output.
 async fn shell(ctx: &Context, task: &Task) -> anyhow::Result<String> {
     let mut exec = tokio::process::Command::new(std::env::current_exe()?);
     exec.env("ALLOT_MASTER", &ctx.master);
@@ -110,9 +111,9 @@ async fn shell(ctx: &Context, task: &Task) -> anyhow::Result<String> {
     Ok(String::from_utf8_lossy(&ended.stderr).trim().to_owned())
 }
 
-/// Runs the command; into a pipe, one picture.
+/// Runs the command. If it is not on a terminal, prints a single snapshot.
 pub(crate) async fn run(ctx: &Context) -> anyhow::Result<ExitCode> {
-    // Says what every command says of masters that are not there, and renews credentials.
+    // This reports unreachable masters as every other command does, and renews credentials.
     ctx.leader().await?;
     let mut place = Place::default();
     let known = fetch(ctx, place.clone()).await?;
@@ -136,7 +137,7 @@ async fn watch(ctx: &Context, place: &mut Place, mut known: Known) -> anyhow::Re
     };
     let mut screen = FullScreen::begin()?;
     let mut fetching = Box::pin(fetch_in(INTERVAL, place.clone()));
-    // Why nothing new is known, and what the last key came to.
+    // The error of the last refresh, and the result of the last key press.
     let (mut trouble, mut note) = (String::new(), String::new());
     loop {
         screen.draw(|frame| draw::draw(frame, place, &known, &[&*trouble, &note].concat()))?;

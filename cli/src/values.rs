@@ -88,7 +88,7 @@ pub(crate) fn variables(
     Ok(env)
 }
 
-/// `K=V`, or `K` with its value from here.
+/// Parses `K=V`, or `K` with its value from the local environment.
 fn variable(text: &str) -> Result<(String, String), Failure> {
     let (key, value) = match text.split_once('=') {
         Some((key, value)) => (key.to_owned(), value.to_owned()),
@@ -110,8 +110,8 @@ fn variable(text: &str) -> Result<(String, String), Failure> {
     Ok((key, value))
 }
 
-/// The variables of a file as Docker reads it: values as they stand, quotes included; a name alone
-/// takes its value from here, where it has one.
+/// Reads an environment file as Docker does: values are literal, including quotes, and a bare name
+/// takes its value from the local environment if it is set there.
 fn variables_in(file: &Path) -> Result<Vec<(String, String)>, Failure> {
     let place = file.display();
     let text = std::fs::read_to_string(file)

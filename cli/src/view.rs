@@ -1,4 +1,4 @@
-//! How the operator's views are shortened for people, and how a thing is found by what was typed.
+//! Formats the operator API's views for display, and resolves ids and names that a user typed.
 
 pub(crate) use allotment_operator::view::{pick, scalar};
 use allotment_proto::allot::{ResourcesView, ScalarView};
@@ -32,8 +32,8 @@ pub(crate) fn resources(view: &ResourcesView) -> String {
     }
 }
 
-/// Ranges such as `[31000-31001, 31005-31005]`; of hundreds, as many small tasks leave them, the first
-/// ones. JSON has them all.
+/// Formats ranges such as `[31000-31001, 31005-31005]`. Many small tasks can leave hundreds, so
+/// only the first ones are shown. JSON has them all.
 fn few(ranges: &str) -> String {
     const FEW: usize = 8;
     let all = ranges.trim_start_matches('[').trim_end_matches(']');

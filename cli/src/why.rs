@@ -1,8 +1,8 @@
-//! `allot why`: the reason for things as they stand, asked of whoever decides them.
+//! `allot why`: explains the state of an object by asking the component that is responsible for it.
 //!
-//! Apps (`/x`) are decided by the services framework, jobs (`12` or `12.3`) by the batch
-//! framework, and `NAME/ID` by the framework of that name. Anything else goes to the master, and
-//! then to every framework.
+//! Apps (`/x`) go to the services framework, jobs (`12` or `12.3`) to the batch framework, and
+//! `NAME/ID` to the framework of that name. Anything else goes to the master, and then to every
+//! framework.
 
 use std::process::ExitCode;
 
@@ -22,7 +22,7 @@ pub(crate) struct Args {
     subject: Vec<String>,
 }
 
-/// The kinds that the master tells apart, with the names that people use.
+/// The names that users type, with the kinds that the master distinguishes.
 const KINDS: [(&str, &str); 5] = [
     ("framework", "framework"),
     ("node", "agent"),
@@ -66,7 +66,8 @@ pub(crate) async fn run(ctx: &Context, args: &Args) -> anyhow::Result<ExitCode> 
     Ok(ExitCode::SUCCESS)
 }
 
-/// The framework that the subject names goes first, because a role can be called `NAME/ID`, too.
+/// Explains a subject of unknown kind. The framework that it names is asked first, because a role
+/// can also be called `NAME/ID`.
 async fn why_anything(ctx: &Context, subject: &str) -> anyhow::Result<()> {
     let all = explanations::list(ctx).await?;
     let named = subject

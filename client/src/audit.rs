@@ -92,7 +92,7 @@ pub(crate) fn is_denial(response: &Response) -> bool {
 
 type Queued = (AuditRecord, Instant, oneshot::Sender<()>);
 
-/// The way to the audit log. Clones share one queue and one connection.
+/// A client of the audit log. Clones share one queue and one connection.
 #[derive(Debug, Clone)]
 pub(crate) struct Reporter {
     credentials: Credentials,

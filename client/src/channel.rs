@@ -7,10 +7,10 @@ use tonic::transport::Endpoint;
 
 /// An endpoint for `url` (`http://host:port`), not connected yet.
 ///
-/// A peer that is stopped or cut off is noticed in twice the time `keep_alive`.
+/// A peer that is suspended or partitioned is detected within twice `keep_alive`.
 ///
 /// # Errors
-/// `url` is no address.
+/// `url` is not a valid address.
 pub fn endpoint(
     url: &str,
     connect_timeout: Duration,

@@ -1,4 +1,5 @@
-//! Certificates: the first one, for a token, and the next, for the one that there is.
+//! Obtains certificates: the first one with a token, and each later one with the current
+//! certificate.
 
 use std::time::Duration;
 
@@ -19,11 +20,12 @@ use crate::updates;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often somebody who serves looks whether his certificate is due: it has days then.
+/// How often a serving process checks whether its certificate is due for renewal. It is still valid
+/// for days then.
 const LOOK_INTERVAL: Duration = Duration::from_secs(3600);
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
-/// After so many looks he connects anew: by what he gets then another master knows him at once, and it
-/// is good for a week.
+/// After this many checks the process reconnects. It gets a fresh TLS session ticket, with which
+/// another master recognizes it immediately and which is valid for a week.
 const LOOKS: u32 = 48;
 
 /// The former name of [`EnrollmentRequest`].
@@ -38,12 +40,12 @@ pub struct EnrollmentRequest {
     pub name: Option<String>,
 }
 
-/// What somebody was given who showed a token.
+/// The credentials that a process received for a token.
 #[derive(Debug)]
 pub struct Enrolled {
-    /// To show from now on.
+    /// The key and certificates to use from now on.
     pub material: Material,
-    /// What masters show each other; for masters alone.
+    /// The secret that masters present to each other. Only masters receive it.
     pub secret: Option<String>,
 }
 
@@ -65,7 +67,7 @@ impl From<EnrollmentError> for String {
     }
 }
 
-/// Somebody who looks for the leader to get a certificate.
+/// A process that searches for the leader to get a certificate.
 enum Applicant<'a> {
     Newcomer(Dial),
     Known(&'a Credentials),
@@ -161,16 +163,16 @@ fn material(key: Key, enrolled: allot::Enrolled) -> Material {
     }
 }
 
-/// This machine's host name, which tells apart the certificates of one principal.
+/// This machine's host name, which distinguishes the certificates of one principal.
 fn machine() -> Option<String> {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
     Some(name.trim().to_owned())
 }
 
-/// Shows a token and becomes what it makes.
+/// Redeems a token for a certificate of the kind that the token grants.
 ///
 /// # Errors
-/// Why not, and what to do.
+/// A message with the reason and the fix.
 pub async fn enroll(
     invitation: &Invitation,
     newcomer: EnrollmentRequest,
@@ -189,7 +191,8 @@ pub async fn try_enroll(
     enroll_with(None, invitation, request).await
 }
 
-/// Shows a token and becomes this: a token for masters makes whatever runs on their machines.
+/// Redeems a token for a certificate of this kind. A master token can enroll any component that
+/// runs on a master's machine.
 ///
 /// # Errors
 /// As [`enroll`].
@@ -231,10 +234,10 @@ fn enroll_with(
     })
 }
 
-/// Exchanges the certificate for the next one, at the leader.
+/// Renews the certificate at the leader.
 ///
 /// # Errors
-/// Why not; the old one stays.
+/// The reason for the failure. The old certificate stays in use.
 pub fn renew(
     credentials: &Credentials,
     leader: Channel,
@@ -263,10 +266,10 @@ pub fn renew(
     })
 }
 
-/// A connection to the leader, by the masters that these credentials name.
+/// Connects to the leader through the masters that these credentials list.
 ///
 /// # Errors
-/// Why there is none.
+/// The reason why no connection was made.
 pub async fn leader_known_to(credentials: &Credentials) -> Result<Channel, String> {
     let masters = credentials.material().map(|held| held.masters);
     let found = leader_among(credentials, &masters.unwrap_or_default()).await?;
@@ -334,7 +337,7 @@ pub fn keep_hourly(credentials: Credentials) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         for look in 1_u32.. {
             if look.is_multiple_of(LOOKS) {
-                // Where nobody answers the next time will do.
+                // If no master responds, the next attempt will do.
                 let _ = leader_known_to(&credentials).await;
             }
             while credentials.are_due() {

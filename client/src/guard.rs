@@ -1,9 +1,9 @@
-//! Who calls somebody who serves in the cluster, and what he may: the masters say it.
+//! Authenticates and authorizes the callers of a serving component, by asking the masters.
 //!
-//! A certificate is checked here; what its owner may do, and who somebody is by a password, is the
-//! masters' to know. They are asked once and say it again whenever it changes, for as long as he is
-//! served and a minute after. So no agent holds a table of passwords, and a right that is taken away
-//! ends what goes on by it.
+//! A certificate is verified here. Only the masters know its owner's permissions, and the user that
+//! a password belongs to. They are asked once, and send an update on every change, while the caller
+//! is being served and for a minute after. So no agent holds a password table, and revoking a
+//! permission ends the requests that depend on it.
 
 mod signed;
 
@@ -29,34 +29,35 @@ use crate::audit::{self, Reporter};
 use crate::enroll::leader_known_to;
 pub use signed::SignedRequest;
 
-/// How long an answer is kept that nobody needs.
+/// How long an unused identity stays cached.
 const KEPT: Duration = Duration::from_secs(60);
-/// How long the masters may take to say who somebody is.
+/// How long the masters may take to identify a caller.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two tries to reach a master.
+/// The delay between two attempts to reach a master.
 const PAUSE: Duration = Duration::from_millis(200);
-/// How often a question is repeated because the leader changed, before the caller gets an error.
+/// How often a request is retried because the leader changed, before the caller gets an error.
 const HANDOVER_RETRIES: u32 = 10;
-/// The most callers that are known at the same time.
+/// The maximum number of cached callers.
 const KNOWN_MAX: usize = 10_000;
-/// Starts the error while no master answers.
+/// The prefix of the error while no master responds.
 const NO_MASTER: &str = "no master is available to authenticate the request";
 
-/// What the masters say of somebody.
+/// The masters' description of a caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Said {
     caller: Caller,
-    /// Of the task that he wants something of.
+    /// The role of the task that the request concerns.
     role: Option<String>,
     app: Option<String>,
     owner: Option<String>,
-    /// It is of his own framework.
+    /// The task belongs to the caller's own framework.
     own: bool,
-    /// For a question about an access key.
+    /// Set for a request about an access key.
     signing_key: Option<Bytes>,
 }
 
-/// Nothing yet, or why nothing can be said.
+/// The latest identity of a caller, or the reason why there is none. `None` before the first
+/// response.
 type News = Option<Result<Said, IdentifyError>>;
 
 /// Why the masters did not identify a caller.
@@ -68,7 +69,7 @@ enum IdentifyError {
     NoMaster(String),
 }
 
-/// Asks the masters who somebody is; clones share what is known.
+/// Identifies callers through the masters. Clones share the cache.
 #[derive(Debug, Clone)]
 pub struct Guard {
     credentials: Credentials,
@@ -76,10 +77,13 @@ pub struct Guard {
     audit: Reporter,
 }
 
-/// Where a standby names whoever asked it, `user/alice`: it cannot show his certificate.
+/// The header in which a standby names the original caller, such as `user/alice`, because it cannot
+/// present that caller's certificate.
 pub const ASKED_BY: &str = "allot-asked-by";
-/// Stands there before the address of somebody without a certificate, who is then known by his
-/// `Authorization` alone. No name begins so: a version that does not know it refuses him.
+/// In that header, this precedes the address of a caller without a certificate, who is identified
+/// only by `Authorization`.
+///
+/// No name begins with it, so a version that does not know the marker rejects the caller.
 const UNCERTIFIED: char = '@';
 
 /// The former name of [`AuthContext`].
@@ -98,10 +102,10 @@ pub struct AuthContext {
     noted: Arc<Noted>,
 }
 
-/// What handling a request revealed, for [`AuthContext::finish`].
+/// The data collected while handling a request, for [`AuthContext::finish`].
 #[derive(Debug, Default)]
 struct Noted {
-    /// The caller at the first check, and later news about them.
+    /// The caller at the first check, and later updates of their identity.
     caller: OnceLock<(Caller, watch::Receiver<News>)>,
     object: OnceLock<String>,
 }
@@ -117,7 +121,8 @@ pub struct AccessPermit {
 }
 
 impl Guard {
-    /// For a process with these credentials; without any, everybody may do everything.
+    /// Creates a guard for a process with these credentials. Without credentials, every caller has
+    /// all permissions.
     pub fn new(credentials: Credentials) -> Self {
         Self {
             audit: Reporter::new(credentials.clone()),
@@ -149,7 +154,7 @@ impl Guard {
         else {
             return door;
         };
-        // Whoever asks for another never asks with his own rights.
+        // A process that forwards for another caller never uses its own permissions.
         let shown = std::mem::replace(&mut peer.certified, Certified::Nobody);
         let own = self.credentials.material().and_then(|held| held.identity());
         if let (Some(own), Certified::Somebody(shown)) = (own, shown)
@@ -165,7 +170,7 @@ impl Guard {
                 peer.certified = Certified::Somebody(Arc::new(Identity { kind, name, ..own }));
             }
         } else {
-            // Nobody else speaks for others.
+            // No other peer may act on behalf of a caller.
             door.authorization = None;
         }
         door
@@ -175,7 +180,8 @@ impl Guard {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What the masters say, from now on. If the question is new, also its key in the cache.
+    /// Subscribes to the masters' description of a caller. If the request is new, also returns its
+    /// cache key.
     fn ask(&self, request: allot::IdentifyRequest) -> (watch::Receiver<News>, Option<Vec<u8>>) {
         let key = digest(&request);
         let mut known = self.known();
@@ -192,7 +198,7 @@ impl Guard {
     }
 }
 
-/// Identifies a question without keeping its password.
+/// The cache key of a request, which does not retain its password.
 fn digest(request: &allot::IdentifyRequest) -> Vec<u8> {
     let parts = [
         &request.kind,
@@ -211,7 +217,7 @@ fn digest(request: &allot::IdentifyRequest) -> Vec<u8> {
     sealed::hash(&parts.join("\0"))
 }
 
-/// Waits for the masters' first answer.
+/// Waits for the masters' first response.
 async fn answered(said: &mut watch::Receiver<News>) -> Result<(), Status> {
     let answer = tokio::time::timeout(ANSWER_TIMEOUT, said.wait_for(Option::is_some));
     match answer.await {
@@ -220,13 +226,13 @@ async fn answered(said: &mut watch::Receiver<News>) -> Result<(), Status> {
     }
 }
 
-/// Passes on what the masters say, as long as anybody wants to know it and a while after.
+/// Publishes the masters' updates for as long as they have a subscriber, and for a while after.
 async fn hear(
     credentials: Credentials,
     request: allot::IdentifyRequest,
     news: watch::Sender<News>,
 ) {
-    // One is held by the guard.
+    // One receiver is held by the guard's cache.
     let unwanted = async {
         let mut idle = Duration::ZERO;
         while idle < KEPT && !news.is_closed() {
@@ -277,7 +283,7 @@ async fn hear(
                     news.send_replace(Some(Err(reason)));
                     return;
                 }
-                // While no master answers, what was known holds on.
+                // While no master responds, the last known identity stays valid.
                 Some(status) if !known => {
                     let reason = IdentifyError::NoMaster(status.message().to_owned());
                     news.send_replace(Some(Err(reason)));
@@ -420,7 +426,7 @@ impl AuthContext {
         }
     }
 
-    /// For [`ASKED_BY`], when this request goes on to another process of this program.
+    /// The value of [`ASKED_BY`] for forwarding this request to another process of this program.
     pub fn asked_by(&self) -> Option<HeaderValue> {
         let peer = self.peer.as_ref()?;
         let named = match &peer.certified {
@@ -477,7 +483,7 @@ impl AuthContext {
     }
 }
 
-/// Returns when the caller is no longer authenticated, or has less than at `first`.
+/// Returns when the caller is no longer authenticated, or has fewer permissions than `first`.
 async fn revoked(first: Caller, mut news: watch::Receiver<News>) -> Status {
     loop {
         match &*news.borrow_and_update() {
@@ -491,7 +497,7 @@ async fn revoked(first: Caller, mut news: watch::Receiver<News>) -> Status {
     }
 }
 
-/// Why a stream ends when its caller loses a permission.
+/// The status that ends a stream when its caller loses a permission.
 pub fn lost_permission(caller: &Caller) -> Status {
     Status::permission_denied(format!(
         "a permission of {caller} was revoked; run the command again, or see `allot whoami`"

@@ -1,7 +1,7 @@
 //! The search for the leading master.
 //!
-//! Any master of a cluster knows who leads. One that knows nobody is asked to wait: the moment a
-//! leader is elected is the moment we hear of it.
+//! Any master of a cluster knows the leader. A master that knows none is asked to hold the request,
+//! so the client learns of a leader as soon as it is elected.
 
 use std::time::Duration;
 
@@ -18,29 +18,31 @@ use crate::members::{self, Members};
 
 /// How long a master is asked to wait for a leader: a few elections.
 const WAIT: Duration = Duration::from_secs(4);
-/// A leader that takes longer to say that it leads is stopped, cut off or gone.
+/// A leader that takes longer to confirm its leadership is suspended, partitioned or dead.
 const REACH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the given master has to respond before the cluster's other masters are tried too.
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// Who looks for the leader.
+/// A client that searches for the leader.
 pub trait Seeker: Send + Sync {
-    /// Why it has none.
+    /// The error if no leader is found.
     type Error: Send;
 
-    /// How long a master may take to answer: the time that it is asked to wait, and the way there
-    /// and back.
+    /// How long a master may take to respond: the time for which it is asked to wait, plus the
+    /// round trip.
     const ANSWER_TIMEOUT: Duration = Duration::from_secs(6);
-    /// How often one master is asked: it may name a leader that just died, and one that follows it.
+    /// The maximum number of requests to one master. It may name a leader that just died, and then
+    /// its successor.
     const ASKED_MAX: usize = usize::MAX;
 
-    /// A connection to the master at `url`.
+    /// Connects to the master at `url`.
     fn connect(&self, url: &str) -> impl Future<Output = Result<Channel, Self::Error>> + Send;
 
-    /// Hears what the master at `url` answered, before it is followed; may take its time.
+    /// Inspects the response of the master at `url` before it is followed. It may take as long as
+    /// it needs.
     ///
     /// # Errors
-    /// The search ends: this master is not one of ours.
+    /// This master belongs to another cluster, which ends the search.
     fn hear(
         &mut self,
         _url: &str,
@@ -49,25 +51,25 @@ pub trait Seeker: Send + Sync {
         async { Ok(()) }
     }
 
-    /// Whether the leader at `url`, which another master named, may be followed. Without it the
-    /// search goes on.
+    /// Whether the leader at `url`, which another master named, may be followed. If not, the search
+    /// continues.
     fn follows(&self, _url: &str, _answer: &GetLeaderResponse) -> bool {
         true
     }
 
-    /// The master at `url` does not say who leads.
+    /// The error for a master at `url` that does not report a leader.
     fn unanswered(&self, url: &str, why: NoAnswer) -> Self::Error;
 
-    /// The master at `url` knows no leader, even after a while.
+    /// The error for a master at `url` that knows no leader, even after waiting.
     fn nobody(&self, url: &str) -> Self::Error;
 }
 
-/// Why a master did not say who leads.
+/// The reason why a master did not report a leader.
 #[derive(Debug)]
 pub enum NoAnswer {
-    /// It refused, or the connection broke.
+    /// It rejected the request, or the connection broke.
     Refused(Status),
-    /// Not within [`Seeker::ANSWER_TIMEOUT`].
+    /// It did not respond within [`Seeker::ANSWER_TIMEOUT`].
     Late,
 }
 
@@ -78,8 +80,8 @@ pub struct Found {
     pub url: String,
     /// The connection.
     pub channel: Channel,
-    /// What it said of itself. `None`: it is of a version that is always alone, and does not know
-    /// the question.
+    /// The leader's own response. `None` if it is of a version that always runs alone and does not
+    /// implement the call.
     pub answer: Option<GetLeaderResponse>,
 }
 
@@ -87,7 +89,7 @@ pub struct Found {
 /// to the same cluster.
 ///
 /// # Errors
-/// What the seeker says of it.
+/// The seeker's error.
 pub async fn find<S: Seeker>(seeker: &mut S, url: &str) -> Result<Found, S::Error> {
     let others = members::of(url);
     let others = others.filter(|known| known.masters() != [members::bare(url)]);
@@ -139,7 +141,7 @@ async fn enter<S: Seeker>(
     };
     match own {
         Ok((channel, true)) => Ok((url.to_owned(), channel)),
-        // It may be cut off from the others, or they may all be in an election.
+        // It may be partitioned from the others, or they may all be in an election.
         Ok((channel, false)) => {
             let entered = tokio::time::timeout(HEAD_START, other).await;
             Ok(entered
@@ -189,7 +191,7 @@ async fn enter_other<S: Seeker>(
     }
 }
 
-/// Why one master did not lead to the leader.
+/// The reason why the leader was not found through one master.
 enum Missed<E> {
     Unanswered(E),
     Other(E),
@@ -228,7 +230,7 @@ async fn find_through<S: Seeker>(
                             answer: Some(answer),
                         });
                     }
-                    // Named from memory: the others are about to elect another one.
+                    // That leader is stale: the other masters are about to elect another one.
                     _ => unlike = Some(leader),
                 }
             }
@@ -238,7 +240,7 @@ async fn find_through<S: Seeker>(
     Err(Missed::Other(seeker.nobody(url)))
 }
 
-/// The master at `url`, if it answers and leads, or is about to.
+/// Connects to the master at `url`, if it responds and is the leader or about to be.
 pub async fn reach<S: Seeker>(seeker: &S, url: &str) -> Option<(Channel, GetLeaderResponse)> {
     let reached = tokio::time::timeout(REACH_TIMEOUT, async {
         let channel = seeker.connect(url).await.ok()?;
@@ -249,8 +251,8 @@ pub async fn reach<S: Seeker>(seeker: &S, url: &str) -> Option<(Channel, GetLead
     reached.await.ok().flatten()
 }
 
-/// Which cluster each of `masters` belongs to, by its address; without those that do not answer
-/// within `patience`. Asks all of them at once.
+/// The cluster of each of `masters`, by address, omitting those that do not respond within the
+/// timeout. Queries all of them concurrently.
 pub async fn clusters<'a, S: Seeker>(
     seeker: &S,
     masters: &'a [String],
@@ -266,7 +268,7 @@ pub async fn clusters<'a, S: Seeker>(
     answers.filter_map(|answer| answer.ok()?).collect()
 }
 
-/// `None`: the master does not know the question.
+/// Calls `GetLeader`. Returns `None` if the master does not implement it.
 fn ask(
     channel: &Channel,
     wait: Duration,

@@ -1,15 +1,17 @@
-//! Which of several masters leads, and a connection to it.
+//! Client code that frameworks, agents and the CLI share: finding the leading master and connecting
+//! to it.
 //!
-//! - [`leader`]: asks one master until somebody leads, and which cluster masters belong to.
+//! - [`leader`]: queries one master until there is a leader, and finds the cluster that masters
+//!   belong to.
 //! - [`members`]: the masters of each cluster. [`updates`]: follows changes of masters and CAs.
-//! - [`channel`]: what all connections have in common, and why one failed.
-//! - [`enroll`]: certificates, for a token and for an older certificate.
+//! - [`channel`]: common connection settings, and the cause of a failed connection.
+//! - [`enroll`]: obtains certificates, with a token or with an older certificate.
 //! - [`host`]: the machine's disk and MTU.
-//! - [`guard`]: who calls somebody who serves, and what he may.
-//! - [`mesos`]: what the Mesos HTTP APIs of masters and agents share.
+//! - [`guard`]: authenticates and authorizes the callers of a serving component.
+//! - [`mesos`]: code that the Mesos HTTP APIs of masters and agents share.
 //!
-//! Frameworks, agents and the command line look for the leader in the same way. Whom they trust,
-//! how long they wait and what they say when nobody is found is theirs: they implement [`Seeker`].
+//! Frameworks, agents and the CLI search for the leader in the same way. Each implements [`Seeker`]
+//! to define which masters it trusts, how long it waits, and its error if there is no leader.
 
 pub mod apps;
 pub mod audit;

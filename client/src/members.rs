@@ -132,7 +132,7 @@ pub(crate) fn bare(url: &str) -> &str {
     url.split_once("://").map_or(url, |(_, place)| place)
 }
 
-/// Loads what earlier processes stored in `file`, and stores later changes there.
+/// Loads the masters that earlier processes stored in `file`, and stores later changes there.
 pub fn persist_in(file: &Path) {
     let text = std::fs::read_to_string(file).unwrap_or_default();
     let mut known = known();

@@ -1,4 +1,4 @@
-//! What a framework hears and says, typed and checked; wire messages stay outside.
+//! The typed and validated events and calls of a framework. Wire messages are not exposed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,74 +19,75 @@ pub use allotment_proto::mesos::{
 };
 pub use allotment_types::{Attribute, AttributeValue, FaultDomain};
 
-/// What a framework hears, in order.
+/// An event that a framework receives. Events arrive in order.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Event {
-    /// The subscription stands. Comes again after every reconnection; calls made while
+    /// The framework is subscribed. Sent again after every reconnection. Calls made while
     /// disconnected are not replayed, so reconcile here.
     Subscribed {
-        /// The framework's id; keep it durable and subscribe with it next time.
+        /// The framework's id. Persist it, and subscribe with it next time.
         framework: FrameworkId,
     },
-    /// The connection broke; the SDK is reconnecting. All offers are void.
+    /// The connection broke, and the SDK is reconnecting. All offers are invalid.
     Disconnected {
-        /// In words.
+        /// A human-readable reason.
         reason: String,
     },
-    /// Resources to use or decline. Until then nobody else gets them.
+    /// Resources to accept or decline. Until then no other framework is offered them.
     Offers(Vec<Offer>),
-    /// An agent is going away: leave it before, and say whether that is possible with
-    /// [`Call::AcceptInverse`] or [`Call::DeclineInverse`]. Nothing but a hint to the operator.
+    /// Requests to vacate agents before their maintenance. Respond with [`Call::AcceptInverse`] or
+    /// [`Call::DeclineInverse`]. The response is only a hint to the operator.
     InverseOffers(Vec<InverseOffer>),
-    /// The agent stays after all; the question is void.
+    /// An inverse offer is rescinded, because the agent stays available.
     InverseRescinded(OfferId),
-    /// The offer is void; accepting it now ends in TASK_LOST or TASK_DROPPED.
+    /// An offer is rescinded. Accepting it now results in `TASK_LOST` or `TASK_DROPPED`.
     Rescinded(OfferId),
-    /// A task changed. Acknowledge it (once what it means is durable) when it has a uuid.
+    /// A task's status changed. If the update has a uuid, acknowledge it after persisting its
+    /// effect.
     Update(Update),
-    /// The agent is gone from the cluster; updates for its tasks come on their own.
+    /// The agent was removed from the cluster. Updates for its tasks arrive separately.
     AgentLost(AgentId),
-    /// Something of an executor of this framework, other than how its tasks do.
+    /// An event from one of this framework's executors, other than a task status update.
     Executor {
-        /// Its agent.
+        /// The executor's agent.
         agent: AgentId,
-        /// Which.
+        /// The executor's id.
         executor: ExecutorId,
-        /// What.
+        /// The event.
         news: ExecutorEvent,
     },
-    /// A call was refused and had no effect.
+    /// A call was rejected and had no effect.
     Rejected {
-        /// Which call, as Mesos names it: "ACCEPT".
+        /// The call's type as Mesos names it, such as "ACCEPT".
         call: String,
-        /// Why and what to do.
+        /// The reason, and how to fix it.
         message: String,
     },
-    /// The master ended this subscription for good; nothing more comes. [`Event::ending`] says
-    /// which end it is.
+    /// The master ended this subscription permanently, and no more events follow. [`Event::ending`]
+    /// classifies the reason.
     Error(String),
 }
 
-/// Why a master ended a subscription for good.
+/// The reason why a master ended a subscription permanently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Ending {
-    /// The framework is gone: it was torn down, an operator removed it, or it was away for longer
-    /// than its failover timeout. Its tasks are killed; subscribe without an id to begin anew.
+    /// The framework was torn down, removed by an operator, or disconnected for longer than its
+    /// failover timeout. Its tasks are killed. Subscribe without an id to start a new framework.
     Removed,
-    /// Another process subscribed with the same id and goes on with the tasks.
+    /// Another process subscribed with the same id and took over the tasks.
     FailedOver,
-    /// The master will not have this subscription as it is; the message says what to change.
+    /// The master rejected the subscription. The message explains what to change.
     Refused,
 }
 
 impl Event {
-    /// Which end an [`Event::Error`] is; `None` for every other event.
+    /// Classifies an [`Event::Error`]. Returns `None` for every other event.
     pub fn ending(&self) -> Option<Ending> {
         let Self::Error(message) = self else {
             return None;
         };
-        // Mesos' event has room for a text alone, and these are its own words.
+        // Mesos' event carries only a text, and these are the messages that Mesos defines.
         Some(if message.starts_with(session::REMOVED) {
             Ending::Removed
         } else if message.starts_with(session::FAILED_OVER) {
@@ -113,43 +114,43 @@ pub enum ExecutorEvent {
 /// Resources of one agent offered in one role.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Offer {
-    /// Names the offer in calls.
+    /// Identifies the offer in calls.
     pub id: OfferId,
-    /// Whose resources they are.
+    /// The agent that has the resources.
     pub agent: AgentId,
     /// The agent's host name.
     pub hostname: String,
-    /// Where the agent serves, `http://host:port`.
+    /// The agent's URL, `http://host:port`.
     pub agent_url: String,
-    /// The role they are allocated to.
+    /// The role that the resources are allocated to.
     pub role: Role,
-    /// What may be used.
+    /// The offered resources.
     pub resources: Resources,
-    /// What the agent says of itself, in its order.
+    /// The agent's attributes, in the order that it declared them.
     pub attributes: Vec<Attribute>,
-    /// Where the agent stands, when it says.
+    /// The agent's fault domain, if it declares one.
     pub domain: Option<FaultDomain>,
-    /// When the agent is planned to be away; what runs there then may be killed.
+    /// The agent's planned maintenance window. Tasks that run then may be killed.
     pub unavailability: Option<Unavailability>,
 }
 
-/// When an agent is planned to be away.
+/// A period in which an agent is planned to be unavailable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Unavailability {
-    /// From when.
+    /// The start of the period.
     pub start: Timestamp,
-    /// For how long; `None`: for good.
+    /// The length of the period. `None` means permanently.
     pub duration: Option<Duration>,
 }
 
-/// A request to leave an agent before it goes away.
+/// A request to vacate an agent before it becomes unavailable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InverseOffer {
-    /// Names the request in calls.
+    /// Identifies the inverse offer in calls.
     pub id: OfferId,
-    /// Which agent.
+    /// The agent to vacate.
     pub agent: AgentId,
-    /// When it will be away.
+    /// The period in which the agent is unavailable.
     pub unavailability: Unavailability,
 }
 
@@ -182,8 +183,8 @@ impl Offer {
         })
     }
 
-    /// The call that launches `tasks` here and gives back what they leave, for Mesos' 5 s; with no
-    /// tasks it declines.
+    /// The call that launches `tasks` on this offer and declines the rest for Mesos' default of 5
+    /// s. With no tasks it declines the offer.
     pub fn accept(self, tasks: Vec<Task>) -> Call {
         Call::Accept {
             agent: self.agent,
@@ -193,7 +194,7 @@ impl Offer {
         }
     }
 
-    /// The call that wants nothing of this for `refuse_for`.
+    /// The call that declines this offer and filters its resources for `refuse_for`.
     pub fn decline(self, refuse_for: Duration) -> Call {
         Call::Decline {
             offers: vec![self.id],
@@ -202,26 +203,27 @@ impl Offer {
     }
 }
 
-/// How one task does. What a custom executor sent beside it is at [`crate::Scheduler::data`].
+/// A task status update. Data that a custom executor attached is available from
+/// [`crate::Scheduler::data`].
 #[derive(Debug, Clone, PartialEq)]
 pub struct Update {
-    /// Which task.
+    /// The task's id.
     pub task: TaskId,
     /// Its agent, when known.
     pub agent: Option<AgentId>,
     /// Its state.
     pub state: TaskState,
-    /// In words.
+    /// A human-readable message.
     pub message: Option<String>,
-    /// Why, as Mesos classifies it.
+    /// The reason, as Mesos classifies it.
     pub reason: Option<Reason>,
-    /// Who says so.
+    /// The component that sent the update.
     pub source: Source,
-    /// How the main process ended, when it ran.
+    /// The exit status of the main process, if it ran.
     pub exit: Option<allot::TaskExit>,
-    /// What the sandbox holds, on terminal updates of tasks that ran.
+    /// A summary of the sandbox's contents, on terminal updates of tasks that ran.
     pub sandbox: Option<allot::SandboxSummary>,
-    /// The verdict of the task's health check, when it has one.
+    /// The result of the task's health check, if it has one.
     pub healthy: Option<bool>,
     /// Seconds since the Unix epoch, by the sender's clock.
     pub timestamp: f64,
@@ -235,7 +237,7 @@ impl Update {
         allotment_proto::convert::is_terminal(self.state)
     }
 
-    /// The call that acknowledges this update; `None` when it wants no acknowledgement.
+    /// The call that acknowledges this update, or `None` if it needs no acknowledgement.
     pub fn acknowledgement(&self) -> Option<Call> {
         let (agent, uuid) = (self.agent.clone()?, self.uuid.clone()?);
         Some(Call::Acknowledge {
@@ -246,147 +248,152 @@ impl Update {
     }
 }
 
-/// What a framework says.
+/// A call from a framework to the master.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Call {
-    /// Launch `tasks` on the resources of `offers`, all of `agent` and one role. What they leave
-    /// is declined with `refuse_for`.
+    /// Launches `tasks` on the resources of `offers`, which must all belong to `agent` and one
+    /// role. Unused resources are declined with `refuse_for`.
     Accept {
         /// The agent of all the offers.
         agent: AgentId,
-        /// Which offers; their resources are pooled.
+        /// The offers. Their resources are pooled.
         offers: Vec<OfferId>,
-        /// What to launch, in order; none is a decline.
+        /// The tasks to launch, in order. An empty list declines the offers.
         tasks: Vec<Task>,
-        /// How long not to offer the rest again; `None`: 5 s, Mesos' default.
+        /// How long to filter the unused resources. `None` means Mesos' default of 5 s.
         refuse_for: Option<Duration>,
     },
-    /// Do `operations` one after the other on the resources of `offers`, all of `agent` and one
-    /// role. What they leave is declined with `refuse_for`. One that is refused is told of as
-    /// [`Event::Rejected`], and the others are done.
+    /// Applies `operations` in order to the resources of `offers`, which must all belong to `agent`
+    /// and one role. Unused resources are declined with `refuse_for`.
+    ///
+    /// A rejected operation is reported as [`Event::Rejected`], and the others are still applied.
     Operate {
         /// The agent of all the offers.
         agent: AgentId,
-        /// Which offers; their resources are pooled.
+        /// The offers. Their resources are pooled.
         offers: Vec<OfferId>,
-        /// What to do, in order; none is a decline.
+        /// The operations, in order. An empty list declines the offers.
         operations: Vec<Operation>,
-        /// How long not to offer the rest again; `None`: 5 s, Mesos' default.
+        /// How long to filter the unused resources. `None` means Mesos' default of 5 s.
         refuse_for: Option<Duration>,
     },
-    /// Want none of these for a while.
+    /// Declines offers, and filters their resources for a while.
     Decline {
-        /// Which offers.
+        /// The offers to decline.
         offers: Vec<OfferId>,
-        /// How long; `None`: 5 s, Mesos' default.
+        /// How long to filter the resources. `None` means Mesos' default of 5 s.
         refuse_for: Option<Duration>,
     },
-    /// Want offers again (in all roles) and forget every filter.
+    /// Resumes offers in all roles, and clears every filter.
     Revive,
-    /// Want no offers (in any role) until [`Call::Revive`].
+    /// Suppresses offers in all roles until [`Call::Revive`].
     Suppress,
-    /// State what would be used in this role, and be offered that and no fragments; `None`: be
-    /// offered whatever the share brings, again.
+    /// States the resources that the framework would use in this role, so that it is offered those
+    /// and no fragments. `None` returns to offers by fair share alone.
     Demand {
         /// One of the framework's roles.
         role: Role,
-        /// What would be used.
+        /// The resources that the framework would use.
         demand: Option<Demand>,
     },
-    /// Say which tasks wait in this role, the most important size first, at most 100 sizes: while
-    /// others have more than this framework, what comes free on agents is kept until one of them
-    /// fits. Offers are as ever. `None`: no longer say so. Ends with the connection: say it at
-    /// `Subscribed`.
+    /// States the tasks that wait in this role: at most 100 sizes, the most important first. `None`
+    /// withdraws the statement.
+    ///
+    /// While other frameworks have a larger share, resources that become free on agents are held
+    /// until one of these tasks fits. Offers are otherwise unchanged. The statement ends with the
+    /// connection, so repeat it on `Subscribed`.
     Pending {
         /// One of the framework's roles.
         role: Role,
         /// The tasks.
         tasks: Option<Vec<Pending>>,
     },
-    /// Want something else from now on: other roles, agents or smallest offers. Offers in roles
-    /// that are left are rescinded.
+    /// Changes the framework's roles, agent constraints or minimum offers. Offers in removed roles
+    /// are rescinded.
     Update {
-        /// The roles to take offers in.
+        /// The roles to receive offers in.
         roles: Vec<Role>,
-        /// What to be offered in them.
+        /// The requirements for offers in those roles.
         wants: OfferRequirements,
     },
-    /// The framework will have left these agents in time.
+    /// States that the framework will vacate these agents in time.
     AcceptInverse {
-        /// Which requests.
+        /// The inverse offers.
         offers: Vec<OfferId>,
-        /// How long not to be asked again; `None`: 5 s, Mesos' default.
+        /// How long to filter further inverse offers. `None` means Mesos' default of 5 s.
         refuse_for: Option<Duration>,
     },
-    /// The framework would rather stay.
+    /// States that the framework would prefer not to vacate these agents.
     DeclineInverse {
-        /// Which requests.
+        /// The inverse offers.
         offers: Vec<OfferId>,
-        /// How long not to be asked again; `None`: 5 s, Mesos' default.
+        /// How long to filter further inverse offers. `None` means Mesos' default of 5 s.
         refuse_for: Option<Duration>,
     },
-    /// End a task. An unknown task is answered with its state.
+    /// Kills a task. For an unknown task, the master responds with its state.
     Kill {
-        /// Which task.
+        /// The task's id.
         task: TaskId,
         /// Its agent, when known.
         agent: Option<AgentId>,
-        /// From SIGTERM to SIGKILL; `None`: what the task said, else the agent's default.
+        /// The time from SIGTERM to SIGKILL. `None` means the task's own setting, or else the
+        /// agent's default.
         grace: Option<Duration>,
     },
-    /// Say something to a custom executor; it may get lost.
+    /// Sends a message to a custom executor. It may be lost.
     Message {
-        /// Its agent.
+        /// The executor's agent.
         agent: AgentId,
-        /// Which.
+        /// The executor's id.
         executor: ExecutorId,
-        /// What, at most 4 MiB.
+        /// The message, at most 4 MiB.
         data: Bytes,
     },
-    /// End an executor and its tasks; it has its grace period.
+    /// Shuts down an executor and its tasks, with the executor's grace period.
     ShutdownExecutor {
-        /// Its agent.
+        /// The executor's agent.
         agent: AgentId,
-        /// Which.
+        /// The executor's id.
         executor: ExecutorId,
     },
-    /// The update is dealt with; see [`Update::acknowledgement`].
+    /// Acknowledges a status update. See [`Update::acknowledgement`].
     Acknowledge {
         /// The task's agent.
         agent: AgentId,
-        /// Which task.
+        /// The task's id.
         task: TaskId,
-        /// Which update.
+        /// The update's uuid.
         uuid: Bytes,
     },
-    /// Ask how these tasks do; all that the master knows of this framework when empty. Those that
-    /// are named are asked about again until something is heard of each.
+    /// Requests the state of these tasks, or of all the framework's known tasks if the list is
+    /// empty. The request is retried for each listed task until an update for it arrives.
     Reconcile(Vec<(TaskId, Option<AgentId>)>),
-    /// Kill all tasks and remove the framework for good.
+    /// Kills all tasks and removes the framework permanently.
     Teardown,
 }
 
-/// Something to do with offered resources. Reservations and volumes stay with the agent, across
-/// its restarts too, and are offered again until they are ended.
+/// An operation on offered resources. Reservations and volumes persist on the agent, also across
+/// its restarts, and are offered again until they are unreserved or destroyed.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Operation {
-    /// Start tasks.
+    /// Launches tasks.
     Launch(Vec<Task>),
-    /// Start tasks in one executor: all of them or none. In the default executor they also end
-    /// together, as soon as one of them fails or is killed.
+    /// Launches tasks atomically in one executor. In the default executor they also end together,
+    /// as soon as one of them fails or is killed.
     LaunchGroup {
-        /// The executor: one of this description that runs there already, or a new one.
+        /// The executor. A running one with this description is reused, or else a new one is
+        /// started.
         executor: Executor,
-        /// At least one.
+        /// The tasks, at least one.
         tasks: Vec<Task>,
     },
-    /// Reserve: the resources as they are to be, see [`Resources::reserved`].
+    /// Reserves resources, given in their reserved form. See [`Resources::reserved`].
     Reserve(Resources),
-    /// End the innermost reservation: the resources as they are.
+    /// Removes the innermost reservation of resources, given in their current form.
     Unreserve(Resources),
-    /// Make volumes of reserved disk: as they are to be, see [`Resources::as_volume`].
+    /// Creates volumes from reserved disk, given in their final form. See [`Resources::as_volume`].
     Create(Resources),
-    /// Destroy volumes, with what is in them: as they are.
+    /// Destroys volumes and their contents. The volumes are given in their current form.
     Destroy(Resources),
 }
 
@@ -395,65 +402,66 @@ pub enum Operation {
 pub struct Task {
     /// Unique among the framework's live tasks.
     pub id: TaskId,
-    /// For people.
+    /// A human-readable name.
     pub name: String,
-    /// What it may use. [`Call::Accept`] serves plain amounts from what the offers hold reserved,
-    /// too; [`Operation::Launch`] takes them as they are.
+    /// The task's resources. [`Call::Accept`] also serves plain amounts from reserved resources in
+    /// the offers. [`Operation::Launch`] uses them exactly as given.
     pub resources: Resources,
-    /// What to run.
+    /// The command to run.
     pub command: Command,
-    /// Environment variables beside those the agent sets.
+    /// Environment variables, in addition to those that the agent sets.
     pub env: BTreeMap<String, String>,
-    /// Files to bring into the sandbox first.
+    /// Files to fetch into the sandbox before the task starts.
     pub uris: Vec<Uri>,
-    /// The Unix user; `None`: the framework's.
+    /// The Unix user. `None` means the framework's user.
     pub user: Option<String>,
-    /// From SIGTERM to SIGKILL; `None`: the agent's default.
+    /// The time from SIGTERM to SIGKILL. `None` means the agent's default.
     pub kill_grace: Option<Duration>,
-    /// Free-form, shown to operators.
+    /// Free-form labels, shown to operators.
     pub labels: BTreeMap<String, String>,
-    /// Run by the agent; its verdict comes as [`Update::healthy`].
+    /// A health check that the agent runs. Its result is reported as [`Update::healthy`].
     #[serde(with = "crate::encoding::optional_message")]
     pub health_check: Option<mesos::HealthCheck>,
     /// For service discovery.
     #[serde(with = "crate::encoding::optional_message")]
     pub discovery: Option<mesos::DiscoveryInfo>,
-    /// Of a task in a group of the default executor: folders that it shares with the others, by
-    /// where it finds them, each a path in the executor's sandbox.
+    /// For a task in a group of the default executor: the directories that it shares with the other
+    /// tasks. Maps the path at which the task sees each to a path in the executor's sandbox.
     pub shared_folders: BTreeMap<String, String>,
-    /// It is started at a terminal, to which people may attach (`allot task attach`).
+    /// Starts the task with a terminal, to which users may attach (`allot task attach`).
     pub terminal: Option<TerminalSize>,
 }
 
 /// The size of a terminal in characters; 0 for unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct TerminalSize {
-    /// Lines.
+    /// The number of lines.
     pub rows: u16,
-    /// Characters of a line.
+    /// The number of characters in a line.
     pub columns: u16,
 }
 
-/// What tasks run in that share it. It holds its own resources as long as it is there.
+/// An executor, which tasks may share. It holds its own resources for as long as it runs.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Executor {
     /// Unique among the framework's executors on one agent.
     pub id: ExecutorId,
-    /// What it uses beside what its tasks do.
+    /// The executor's own resources, in addition to those of its tasks.
     pub resources: Resources,
-    /// The program that speaks the executor API ([`crate::executor`]); `None`: the agent's default
-    /// executor, which runs each task in a container of its own.
+    /// The program that implements the executor API ([`crate::executor`]). `None` means the agent's
+    /// default executor, which runs each task in its own container.
     pub command: Option<Command>,
-    /// Environment variables of that program beside those the agent sets.
+    /// The program's environment variables, in addition to those that the agent sets.
     pub env: BTreeMap<String, String>,
-    /// Files that it needs.
+    /// Files to fetch into the executor's sandbox.
     pub uris: Vec<Uri>,
-    /// From being asked to exit to being killed; `None`: the agent's default.
+    /// The time between the shutdown request and the kill. `None` means the agent's default.
     pub shutdown_grace: Option<Duration>,
 }
 
 impl Executor {
-    /// The default executor: tasks in containers of their own that start and end together.
+    /// The default executor, which runs tasks in their own containers and starts and ends them
+    /// together.
     pub fn default_one(id: ExecutorId) -> Self {
         Self {
             id,
@@ -465,7 +473,7 @@ impl Executor {
         }
     }
 
-    /// An executor of the framework's own.
+    /// A custom executor that the framework provides.
     pub fn custom(id: ExecutorId, resources: Resources, command: Command) -> Self {
         Self {
             resources,
@@ -475,7 +483,7 @@ impl Executor {
     }
 }
 
-/// What to run.
+/// The command of a task or an executor.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Command {
     /// `/bin/sh -c LINE`.
@@ -487,23 +495,25 @@ pub enum Command {
         /// Its arguments.
         arguments: Vec<String>,
     },
-    /// Whatever a custom executor makes of `data`.
+    /// A task for a custom executor, which interprets `data`.
     InExecutor {
-        /// The executor: one of this description that runs there already, or a new one.
+        /// The executor. A running one with this description is reused, or else a new one is
+        /// started.
         executor: Box<Executor>,
-        /// What the executor is told beside the task's id, name, resources and labels.
+        /// Data that the executor receives in addition to the task's id, name, resources and
+        /// labels.
         #[serde(with = "crate::encoding::binary")]
         data: Bytes,
     },
-    /// The program that the container's image names, with these arguments instead of its own where
-    /// there are any. Inside [`Command::InContainer`] alone.
+    /// The default program of the container's image. Any arguments given replace the image's own.
+    /// Valid only inside [`Command::InContainer`].
     OfImage {
         /// Arguments.
         arguments: Vec<String>,
     },
     /// Another command, in a container with an image, volumes or networks.
     InContainer {
-        /// What to run there.
+        /// The command to run in the container.
         command: Box<Command>,
         /// The container, as Mesos describes it.
         #[serde(with = "crate::encoding::message")]
@@ -512,8 +522,8 @@ pub enum Command {
 }
 
 impl Command {
-    /// A command in a container with the root file system of `image`, named as for Docker; the
-    /// network is the agent's. For more, build a [`ContainerInfo`].
+    /// A command in a container with the root file system of `image`, which is a Docker image name.
+    /// It uses the agent's network. For more options, build a [`ContainerInfo`].
     pub fn in_image(image: &str, command: Self) -> Self {
         let image = mesos::Image {
             r#type: mesos::image::Type::Docker.into(),
@@ -536,18 +546,18 @@ impl Command {
     }
 }
 
-/// A file to bring into the sandbox.
+/// A file to fetch into the sandbox.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Uri {
     /// `file:///path`, `/path`, `http://...` or `https://...`.
     pub value: String,
-    /// Make it executable.
+    /// Makes the file executable.
     pub executable: bool,
-    /// Unpack it when its name is that of an archive.
+    /// Unpacks the file if its name is that of an archive.
     pub extract: bool,
-    /// Keep it on the agent for other tasks of the same user.
+    /// Caches the file on the agent for other tasks of the same user.
     pub cache: bool,
-    /// Name in the sandbox; `None`: the last part of the URI.
+    /// The file's name in the sandbox. `None` means the last part of the URI.
     pub output_file: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Connections to masters and agents, and what their failures mean in words.
+//! Connections to masters and agents, and readable messages for their failures.
 
 use std::error::Error;
 use std::time::Duration;
@@ -9,11 +9,12 @@ use allotment_security::{Credentials, Kind};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
-/// A TCP connection takes milliseconds; a host that drops packets takes forever.
+/// A TCP connection takes milliseconds, but an attempt to reach a host that drops packets would
+/// never end.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A master that is stopped or cut off is noticed in twice this time, so that the one which takes
-/// over is found long before heartbeats are missed.
+/// A master that is suspended or partitioned is detected within twice this time, so its successor
+/// is found long before heartbeats are missed.
 const KEEPALIVE: Duration = Duration::from_secs(5);
 
 /// Why there is no connection to a master or an agent.
@@ -37,7 +38,7 @@ pub(crate) enum PeerConnectError {
     },
 }
 
-/// An endpoint for `url` (`http://host:port`), or what is wrong with it.
+/// An endpoint for `url` (`http://host:port`), or an error message.
 pub(crate) fn endpoint(url: &str) -> Result<Endpoint, PeerConnectError> {
     if !url.starts_with("http://") {
         return Err(PeerConnectError::WrongScheme {
@@ -56,7 +57,7 @@ pub(crate) fn endpoint(url: &str) -> Result<Endpoint, PeerConnectError> {
     )
 }
 
-/// Connects to `url`; `role` and `command` say who should answer there.
+/// Connects to `url`. `role` and `command` name the component that should be listening there.
 pub(crate) async fn connect(
     url: &str,
     role: &str,
@@ -82,7 +83,7 @@ pub(crate) async fn connect(
     })
 }
 
-/// A status in words: its message, or what its code means when it has none.
+/// A readable form of a status: its message, or the description of its code if it has none.
 pub(crate) fn status_text(status: &Status) -> String {
     match status.code() {
         Code::Unimplemented => {

@@ -1,9 +1,9 @@
-//! The one place where this crate reads a clock.
+//! The only place where this crate reads a clock.
 
 use allotment_types::Timestamp;
 use tokio::time::Instant;
 
-/// Time as [`Timestamp`]s that never step back.
+/// A source of [`Timestamp`]s that never go backwards.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Clock {
     start: Instant,
@@ -29,9 +29,9 @@ impl Clock {
         self.start_at + self.start.elapsed()
     }
 
-    /// When it will be `at`, for sleeping.
+    /// Converts `at` to an instant to sleep until.
     pub(crate) fn instant(self, at: Timestamp) -> Instant {
-        // A day suffices for any sleep: the sleeper looks again when it wakes.
+        // A day is enough for any sleep, because the caller checks the time again when it wakes.
         let ahead = at
             .since(self.start_at)
             .min(self.start.elapsed() + std::time::Duration::from_secs(86_400));

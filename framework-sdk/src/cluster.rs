@@ -1,6 +1,7 @@
-//! What the cluster has: its agents, with everything and with what is free.
+//! The cluster's agents, with their total and free resources.
 //!
-//! For telling people why something waits. What may be launched where is told by offers alone.
+//! Use this to explain to users why work is waiting. Only offers determine where tasks may be
+//! launched.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use crate::config::{ConfigError, master_url};
 use crate::home::Home;
 use crate::leader;
 
-/// Longer than a master needs; whoever asks why something waits should not wait for that too.
+/// Longer than a master needs, but short enough not to stall a query about why work is waiting.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One agent.
@@ -32,40 +33,40 @@ pub struct Agent {
     pub active: bool,
     /// `name:value`, as declared.
     pub attributes: Vec<String>,
-    /// Everything it has.
+    /// Its total resources.
     pub total: Resources,
-    /// What no task uses: free, or offered to somebody.
+    /// The resources that no task uses: free or offered.
     pub unused: Resources,
 }
 
-/// An agent with all that is known of it.
+/// An agent with its fault domain and reservations.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct AgentDetails {
-    /// What it is, and what it has for every role.
+    /// The agent, with the resources that are available to every role.
     pub agent: Agent,
     /// Its region and zone.
     pub domain: Option<FaultDomain>,
-    /// What it has in addition for single roles, volumes aside.
+    /// Its additional resources that are reserved for specific roles, excluding volumes.
     pub reserved: Resources,
-    /// What no task uses of that.
+    /// The reserved resources that no task uses.
     pub reserved_unused: Resources,
 }
 
-/// What one role has of the cluster, and may have.
+/// A role's share of the cluster, and its quota.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Share {
-    /// Which role.
+    /// The role's name.
     pub role: String,
     /// Its weight.
     pub weight: f64,
     /// Its dominant share, from 0 to 1.
     pub dominant: f64,
-    /// What counts against its quota, with that of the roles below it.
+    /// The resources that count against its quota, including those of its subroles.
     pub consumed: Resources,
-    /// What it is guaranteed.
+    /// Its quota guarantees.
     pub guarantees: Resources,
-    /// The most that it may have; a name that is missing has no limit.
+    /// Its quota limits. A resource that is not listed has no limit.
     pub limits: Vec<(Name, Fixed)>,
 }
 
@@ -89,10 +90,10 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// The cluster of these masters. Connects when it is first asked.
+    /// Creates a view of the cluster of these masters. It connects on first use.
     ///
     /// # Errors
-    /// [`ConfigError`] when no master is given or an address is malformed.
+    /// [`ConfigError`] if no master is given or an address is malformed.
     pub fn new(masters: &[String]) -> Result<Self, ConfigError> {
         if masters.is_empty() {
             return Err(ConfigError::NoMaster);
@@ -105,10 +106,10 @@ impl Cluster {
         })
     }
 
-    /// The agents, by id.
+    /// The agents, ordered by id.
     ///
     /// # Errors
-    /// A sentence when no master answers within two seconds.
+    /// A message if no master responds within two seconds.
     pub fn agents(&self) -> BoxFuture<'_, Result<Vec<Agent>, String>> {
         Box::pin(async move {
             Ok(self
@@ -120,10 +121,10 @@ impl Cluster {
         })
     }
 
-    /// The same with regions and reservations.
+    /// The agents with their regions and reservations.
     ///
     /// # Errors
-    /// A sentence when no master answers.
+    /// A message if no master responds.
     pub fn details(&self) -> BoxFuture<'_, Result<Vec<AgentDetails>, String>> {
         Box::pin(async move {
             let listed = self.ask_leader(|mut leader| async move {
@@ -144,7 +145,7 @@ impl Cluster {
     /// The roles with their shares and quotas.
     ///
     /// # Errors
-    /// A sentence when no master answers within two seconds.
+    /// A message if no master responds within two seconds.
     pub fn shares(&self) -> BoxFuture<'_, Result<Vec<Share>, String>> {
         Box::pin(async move {
             let listed = self.ask_leader(|mut leader| async move {
@@ -160,7 +161,7 @@ impl Cluster {
         })
     }
 
-    /// The waiting work that this process may see, without what is about to start.
+    /// The waiting work that this process may see, excluding work that is about to start.
     ///
     /// # Errors
     /// No master responds within two seconds.
@@ -186,10 +187,11 @@ impl Cluster {
         })
     }
 
-    /// Where an agent serves, as far as the leading master knows; `None` when it has left for good.
+    /// An agent's address according to the leading master, or `None` if the agent has left
+    /// permanently.
     ///
     /// # Errors
-    /// A sentence when no master answers within two seconds.
+    /// A message if no master responds within two seconds.
     pub(crate) fn place<'a>(
         &'a self,
         agent: &'a AgentId,
@@ -204,7 +206,7 @@ impl Cluster {
                     match leader.get_agent(asked).await {
                         Ok(answer) => Ok(Some(answer.into_inner())),
                         Err(status) if status.code() == Code::NotFound => Ok(None),
-                        // A master of an earlier version knows the whole list alone.
+                        // A master of an earlier version can only list all agents.
                         Err(status) if status.code() == Code::Unimplemented => {
                             let answer = leader.list_agents(allot::ListAgentsRequest {}).await?;
                             let mut agents = answer.into_inner().agents.into_iter();
@@ -222,8 +224,8 @@ impl Cluster {
         })
     }
 
-    /// Asks the leader: the one that was asked last, and when it fails the one there is now.
-    // Not `AsyncFn`: the compiler could not tell that its future may move between threads.
+    /// Calls the last known leader, and if that fails, the current one.
+    // Not `AsyncFn`: the compiler could not prove that its future is `Send`.
     async fn ask_leader<T, F>(
         &self,
         question: impl Fn(OperatorClient<Channel>) -> F,
@@ -237,7 +239,7 @@ impl Cluster {
             .await
     }
 
-    /// The same for any service of the leader. The call may be repeated.
+    /// Like `ask_leader`, for any service of the leader. The call may be repeated.
     pub(crate) async fn call<T, F>(
         &self,
         timeout: Duration,
@@ -298,14 +300,14 @@ pub(crate) enum MasterCallError {
     Rejected(String),
 }
 
-/// Where an agent was heard last.
+/// An agent's last known address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Place {
     /// `http://host:port`.
     pub(crate) url: String,
-    /// It is connected to the master, so this is where it serves now.
+    /// The agent is connected to the master, so the address is current.
     pub(crate) is_registered: bool,
-    /// The same in the master's words: "disconnected".
+    /// The agent's state as the master reports it, such as "disconnected".
     pub(crate) state: String,
 }
 
@@ -342,7 +344,7 @@ fn share(view: allot::RoleView) -> Share {
 
 fn agent(view: allot::AgentView) -> Agent {
     Agent {
-        // Without an activity: a master that knows none.
+        // A master that does not support activities reports none.
         active: view.state == "registered"
             && view
                 .host
@@ -360,13 +362,13 @@ fn agent(view: allot::AgentView) -> Agent {
     }
 }
 
-/// A view made for people, read back; what is reserved or a volume, and what cannot be read, is
-/// left out: it is not there for everybody.
+/// Parses a human-readable view back into resources. Reservations, volumes and unparsable entries
+/// are omitted, because they are not available to every role.
 fn resources(view: &allot::ResourcesView) -> Resources {
     in_lots(view, |lot| lot.is_none().then_some(Lot::PLAIN))
 }
 
-/// What is reserved and nothing else: its lot reads `(role)`.
+/// The resources that are reserved and have no other qualifier: their lot is written `(role)`.
 fn reserved(view: &allot::ResourcesView) -> Resources {
     in_lots(view, |lot| {
         let role = lot?.strip_prefix('(')?.strip_suffix(')')?;

@@ -1,7 +1,7 @@
-//! What a framework says of itself when it subscribes, and where it looks for a master.
+//! A framework's subscription settings, and the addresses of its masters.
 //!
-//! Checked once, before the first connection, so that a typo is a sentence and not a loop of
-//! refused subscriptions.
+//! They are validated once, before the first connection, so that a typo causes an error message
+//! rather than a loop of rejected subscriptions.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,45 +13,45 @@ use allotment_types::{FrameworkId, Role};
 use crate::wants::{Capability, OfferRequirements};
 use crate::wire;
 
-/// The most master addresses: five masters and room for a move.
+/// The maximum number of master addresses: five masters, plus room for a migration.
 pub const MASTERS_MAX: usize = 16;
 
-/// The longest time that a master keeps the tasks of a framework that is away: a year.
+/// The longest time for which a master keeps the tasks of a disconnected framework: a year.
 pub const FAILOVER_TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
-/// How long tasks live on when a framework does not say: a broken connection is back within
-/// seconds and a restarted process soon after, while nobody keeps paying for a dead one.
+/// The default failover timeout. A broken connection returns within seconds and a restarted process
+/// soon after, while a dead framework does not hold resources for long.
 pub const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Who the framework is and where its masters are.
+/// The framework's identity and its masters' addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
     /// The masters, tried in turn: `host:port` or `http://host:port`.
     pub masters: Vec<String>,
-    /// For people: shown by `allot framework list`.
+    /// A human-readable name, shown by `allot framework list`.
     pub name: String,
-    /// The Unix user that tasks run as when they name none.
+    /// The Unix user that tasks run as unless they specify one.
     pub user: String,
-    /// The roles to take offers in; at least one.
+    /// The roles to receive offers in. At least one.
     pub roles: Vec<Role>,
-    /// The id from an earlier [`crate::Event::Subscribed`], to find its tasks again; `None`: be a
-    /// new framework.
+    /// The id from an earlier [`crate::Event::Subscribed`], to recover that framework's tasks.
+    /// `None` subscribes a new framework.
     pub framework_id: Option<FrameworkId>,
-    /// How long the tasks live on while this framework is away; zero: they are killed as soon as
-    /// its connection breaks, for whatever reason.
+    /// How long the tasks keep running while this framework is disconnected. With zero, they are
+    /// killed as soon as its connection breaks for any reason.
     pub failover_timeout: Duration,
-    /// Where people look at the framework, `http://...`.
+    /// The URL of the framework's web UI, `http://...`.
     pub webui_url: Option<String>,
-    /// Which offers to want.
+    /// The requirements that offers must meet.
     pub wants: OfferRequirements,
-    /// What the framework can deal with beside the usual.
+    /// The framework's capabilities, in addition to the default ones.
     pub capabilities: BTreeSet<Capability>,
-    /// Subscribe without wanting offers, until [`crate::Call::Revive`].
+    /// Subscribes with offers suppressed, until [`crate::Call::Revive`].
     pub suppressed: bool,
-    /// How many events wait for a slow framework before the stream is no longer read. The master
-    /// has its own bound behind it, and disconnects a framework that reaches that one.
+    /// The number of events buffered for a slow framework before the stream is no longer read. The
+    /// master has its own limit beyond this, and disconnects a framework that reaches it.
     pub events_max: usize,
-    /// How many calls wait before [`crate::Handle::call`] waits too.
+    /// The number of calls buffered before [`crate::Handle::call`] waits.
     pub calls_max: usize,
 }
 
@@ -74,41 +74,41 @@ impl Default for Config {
     }
 }
 
-/// Why a [`Config`] was refused. Its `Debug` is the sentence too, because that is what a `main`
-/// which returns it prints.
+/// The reason why a [`Config`] was rejected. Its `Debug` output is the message too, because a
+/// `main` that returns the error prints that.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    /// Nowhere to connect to.
+    /// No master is configured.
     #[error("no master is configured; specify at least one, for example 127.0.0.1:5050")]
     NoMaster,
     /// More than [`MASTERS_MAX`].
     #[error("{given} masters are configured; the limit is {MASTERS_MAX}")]
     TooManyMasters {
-        /// How many.
+        /// The number of masters given.
         given: usize,
     },
     /// Not `host:port`.
     #[error("master address {given:?} {problem}; write host:port, for example 127.0.0.1:5050")]
     Master {
-        /// What was given.
+        /// The address given.
         given: String,
-        /// What is wrong with it.
+        /// The problem with it.
         problem: &'static str,
     },
-    /// A text that people read is empty or holds control characters.
+    /// A human-readable field is empty or contains control characters.
     #[error(
         "framework {field} {given:?} is empty or contains control characters; use printable text"
     )]
     Text {
-        /// Which field.
+        /// The field's name.
         field: &'static str,
-        /// What was given.
+        /// The value given.
         given: String,
     },
-    /// Nothing to be offered in.
+    /// The framework has no role to receive offers in.
     #[error("framework {name:?} has no role; specify at least one, for example `*`")]
     NoRole {
-        /// Which framework.
+        /// The framework's name.
         name: String,
     },
     /// Longer than a year.
@@ -117,13 +117,13 @@ pub enum ConfigError {
         given.as_secs(), FAILOVER_TIMEOUT_MAX.as_secs()
     )]
     FailoverTimeout {
-        /// What was given.
+        /// The timeout given.
         given: Duration,
     },
-    /// A queue that holds nothing.
+    /// A queue has a capacity of zero.
     #[error("{field} is 0 but a queue needs a capacity of at least 1; use the default {default}")]
     Queue {
-        /// Which field.
+        /// The field's name.
         field: &'static str,
         /// Its default.
         default: usize,
@@ -136,11 +136,11 @@ impl std::fmt::Debug for ConfigError {
     }
 }
 
-/// Brings `host:port` or `http://host:port` into the form `http://host:port`.
+/// Normalizes `host:port` or `http://host:port` to `http://host:port`.
 ///
 /// # Errors
-/// [`ConfigError::Master`] when it is neither, or starts with `https://` and this process has no
-/// credentials. With credentials, every address is reached over TLS.
+/// [`ConfigError::Master`] if it has neither form, or starts with `https://` and this process has
+/// no credentials. With credentials, every address is reached over TLS.
 pub fn master_url(given: &str) -> Result<String, ConfigError> {
     let refuse = |problem| {
         Err(ConfigError::Master {
@@ -187,10 +187,10 @@ impl Config {
         }
     }
 
-    /// Checks everything that a master or this library would refuse.
+    /// Checks everything that a master or this library would reject.
     ///
     /// # Errors
-    /// [`ConfigError`] with the field and what was given.
+    /// [`ConfigError`] with the field and its value.
     pub fn validate(&self) -> Result<(), ConfigError> {
         if self.masters.is_empty() {
             return Err(ConfigError::NoMaster);
@@ -233,7 +233,7 @@ impl Config {
         Ok(())
     }
 
-    /// The registration as it goes over the wire; `id` is added by the session.
+    /// The `FrameworkInfo` to send. The session adds `id`.
     pub(crate) fn framework_info(&self) -> mesos::FrameworkInfo {
         use mesos::framework_info::{Capability as Wire, capability::Type};
         let mut capabilities = vec![

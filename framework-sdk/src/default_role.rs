@@ -32,7 +32,8 @@ impl DefaultRole {
         self.chosen.get().unwrap_or(&self.configured)
     }
 
-    /// Decides from the value of [`KEY`]; returns what to store there before subscribing.
+    /// Chooses the role from the stored value of [`KEY`]. Returns the value to store there before
+    /// subscribing, if any.
     pub fn choose(&self, stored: Option<&[u8]>, is_new: bool) -> Option<Vec<u8>> {
         let if_new = self.if_new.as_ref()?;
         let kept = stored.and_then(|text| Role::parse(str::from_utf8(text).ok()?.trim()).ok());
@@ -42,7 +43,7 @@ impl DefaultRole {
         to_store
     }
 
-    /// The same for state in the masters' store. Takes [`KEY`] out of `entries`.
+    /// Like `choose`, for state in the masters' store. Removes [`KEY`] from `entries`.
     pub fn choose_from(&self, entries: &mut Vec<(String, Vec<u8>)>) -> Option<Vec<u8>> {
         let stored = entries
             .extract_if(.., |(key, _)| key == KEY)

@@ -1,4 +1,4 @@
-//! Tell the master everything that waits, so that it can reserve, backfill and preempt for it.
+//! Report all waiting work to the master, so that it can reserve, backfill and preempt for it.
 //!
 //! [`crate::scheduling`] does that for you. Use [`Demands`] only with raw offers.
 //!
@@ -172,7 +172,7 @@ impl AgentGroup {
     }
 }
 
-/// Remembers what the master was told, and makes the calls that bring it up to date.
+/// Tracks the demand that was sent to the master, and creates the calls that update it.
 #[derive(Debug, Default)]
 pub struct Demands {
     /// Fill [`crate::Plan::agents`].
@@ -211,8 +211,8 @@ impl Demands {
             .extend((before != minimum).then(|| name.to_owned()));
     }
 
-    /// The call that states what waits in a role, in order; `None` when the master knows it. A
-    /// master of an earlier version reads the call as a plain [`Call::Pending`].
+    /// The call that states the waiting work of a role, in order. `None` if the master already has
+    /// it. A master of an earlier version reads the call as a plain [`Call::Pending`].
     pub fn state(&mut self, role: &Role, waiting: Vec<Waiting>) -> Option<(Call, Extras)> {
         let (previous, current) = (self.stated.get(role), (waiting, self.keep_offers));
         if !self.stale.remove(role) && previous == Some(&current) && self.changed_budgets.is_empty()

@@ -1,8 +1,8 @@
-//! The connection between a framework and its master, on tokio; it keeps itself up.
+//! The connection between a framework and its master, on tokio. It reconnects automatically.
 //!
-//! One task owns the [`Session`] and the stream. What to say and when to reconnect is the
-//! session's; this file moves bytes, in batches. `link`: the stream to a master; `size`: calls that
-//! are too large.
+//! One task owns the [`Session`] and the stream. The session decides what to send and when to
+//! reconnect, and this file moves bytes, in batches. `link` is the stream to a master, and `size`
+//! handles calls that are too large.
 
 mod link;
 mod size;
@@ -35,20 +35,20 @@ use crate::session::{Effect, Input, Session, Step};
 use crate::warning;
 use link::{Heard, Link, NotOpened};
 
-/// A call, and what goes along with it.
+/// A call with its optional extras.
 type Said = (Call, Option<Box<Extras>>);
 
-/// How many messages are taken in one turn, in either direction.
+/// The maximum number of messages handled in one iteration, in either direction.
 const BATCH: usize = 256;
-/// How long a clean stop waits for the last calls to leave.
+/// How long a clean stop waits for the last calls to be sent.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The framework has ended; no call reaches a master any more.
+/// The subscription has ended, so no more calls reach a master.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the subscription has ended; the call was not sent")]
 pub struct Ended;
 
-/// A framework's subscription: hear events here, say calls here or through a [`Handle`].
+/// A framework's subscription. Receive events here, and send calls here or through a [`Handle`].
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -68,7 +68,7 @@ pub struct Ended;
 #[derive(Debug)]
 pub struct Scheduler {
     events: mpsc::Receiver<Event>,
-    /// Taken from `events` in one go, not handed out yet.
+    /// Events taken from `events` in one batch, and not returned yet.
     taken: VecDeque<Event>,
     handle: Handle,
     framework: Arc<OnceLock<FrameworkId>>,
@@ -81,7 +81,7 @@ pub struct Scheduler {
     task: JoinHandle<()>,
 }
 
-/// Says calls for a framework; cheap to clone.
+/// Sends calls for a framework. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Handle {
     calls: mpsc::Sender<Said>,
@@ -93,48 +93,47 @@ impl Handle {
         self.calls.reserve().await.map(drop).map_err(|_| Ended)
     }
 
-    /// Says one call, in order. Waits when [`Config::calls_max`] calls wait already, so a
-    /// framework that calls from the task that also reads events must keep reading them.
+    /// Sends one call, in order. Waits while [`Config::calls_max`] calls are queued, so a framework
+    /// that calls from the task that also reads events must keep reading them.
     ///
     /// # Errors
-    /// [`Ended`] when the subscription is over.
+    /// [`Ended`] if the subscription has ended.
     pub async fn call(&self, call: Call) -> Result<(), Ended> {
         self.calls.send((call, None)).await.map_err(|_| Ended)
     }
 
-    /// As [`Self::call`], with more about what the call launches.
+    /// Like [`Self::call`], with extra details about what the call launches.
     ///
     /// # Errors
-    /// [`Ended`] when the subscription is over.
+    /// [`Ended`] if the subscription has ended.
     pub async fn call_with(&self, call: Call, extras: Extras) -> Result<(), Ended> {
         let extras = (!extras.is_empty()).then(|| Box::new(extras));
         self.calls.send((call, extras)).await.map_err(|_| Ended)
     }
 
-    /// Tells the master whether a task may get traffic; see [`Call::readiness`].
+    /// Reports to the master whether a task may receive traffic. See [`Call::readiness`].
     ///
     /// # Errors
-    /// [`Ended`] when the subscription is over.
+    /// [`Ended`] if the subscription has ended.
     pub async fn set_ready(&self, task: TaskId, is_ready: bool) -> Result<(), Ended> {
         let (call, extras) = Call::readiness([(task, is_ready)]);
         self.call_with(call, extras).await
     }
 
-    /// Says one call without waiting; gives it back when the queue is full or the subscription
-    /// is over.
+    /// Sends one call without waiting.
     ///
     /// # Errors
-    /// The call that found no room.
+    /// The call itself, if the queue is full or the subscription has ended.
     pub fn try_call(&self, call: Call) -> Result<(), Call> {
         self.calls
             .try_send((call, None))
             .map_err(|error| error.into_inner().0)
     }
 
-    /// As [`Self::try_call`], with extras.
+    /// Like [`Self::try_call`], with extras.
     ///
     /// # Errors
-    /// The call that found no room, and its extras.
+    /// The call and its extras, if they could not be queued.
     pub fn try_call_with(&self, call: Call, extras: Extras) -> Result<(), Box<(Call, Extras)>> {
         match self.calls.try_reserve() {
             Ok(permit) => {
@@ -147,8 +146,8 @@ impl Handle {
 }
 
 impl Scheduler {
-    /// Starts connecting and returns at once; the first event is [`Event::Subscribed`], or
-    /// [`Event::Disconnected`] with what to check. Reconnects by itself from then on.
+    /// Starts connecting and returns immediately. The first event is [`Event::Subscribed`], or
+    /// [`Event::Disconnected`] with a hint on what to check. Reconnects automatically from then on.
     ///
     /// # Errors
     /// [`ConfigError`] from [`Config::validate`].
@@ -159,8 +158,8 @@ impl Scheduler {
         Self::within(None, config)
     }
 
-    /// The same in the cluster of this id, from an earlier [`Self::cluster`]: masters of others are
-    /// refused. `None`: the first one that is reached, from then on.
+    /// Connects only to the cluster with this id, from an earlier [`Self::cluster`], and rejects
+    /// masters of other clusters. With `None`, it binds to the first cluster that it reaches.
     ///
     /// # Errors
     /// As [`Self::connect`].
@@ -183,7 +182,7 @@ impl Scheduler {
         config: Config,
         labels: &[(&str, &str)],
     ) -> Result<Self, ConfigError> {
-        // Frameworks that start together must not stay together: any seed will do.
+        // Frameworks that start together must not retry in lockstep. Any seed will do.
         let (seed, _) = uuid::Uuid::new_v4().as_u64_pair();
         let session = Session::new(&config, seed)?.with_labels(labels);
         let (calls, calls_out) = mpsc::channel(config.calls_max);
@@ -221,7 +220,8 @@ impl Scheduler {
         })
     }
 
-    /// The next event; `None` after [`Event::Error`], or once a [`Call::Teardown`] went through.
+    /// The next event. Returns `None` after [`Event::Error`], or once a [`Call::Teardown`] has
+    /// completed.
     ///
     /// Cancel-safe: an event is never lost when the future is dropped.
     pub async fn next(&mut self) -> Option<Event> {
@@ -233,8 +233,8 @@ impl Scheduler {
         self.taken.pop_front()
     }
 
-    /// Appends all events that are here, waiting for the first; returns how many, 0 when the
-    /// subscription is over. A framework with a pure core steps them all before it acts.
+    /// Waits for an event, and appends all available ones. Returns their number, or 0 if the
+    /// subscription has ended. A framework with a pure core processes them all before it acts.
     ///
     /// Cancel-safe.
     pub async fn next_batch(&mut self, into: &mut Vec<Event>) -> usize {
@@ -251,13 +251,14 @@ impl Scheduler {
         self.framework.get()
     }
 
-    /// The id of the cluster that the framework belongs to, from the first [`Event::Subscribed`] on:
-    /// worth keeping beside the framework's own, for [`Self::within`].
+    /// The id of the framework's cluster, from the first [`Event::Subscribed`] on. Persist it with
+    /// the framework's id, for [`Self::within`].
     pub fn cluster(&self) -> Option<String> {
         self.home.cluster()
     }
 
-    /// What a custom executor sent beside this update (Mesos' `data`), until it is acknowledged.
+    /// The data that a custom executor attached to this update (Mesos' `data`). Available until the
+    /// update is acknowledged.
     pub fn data(&self, update: &Update) -> Option<Bytes> {
         self.data.of(update)
     }
@@ -268,7 +269,8 @@ impl Scheduler {
         self.data.addresses(update)
     }
 
-    /// What the task's check ([`crate::extras`]) found last; ask before the update is acknowledged.
+    /// The latest result of the task's check ([`crate::extras`]). Call this before you acknowledge
+    /// the update.
     pub fn check(&self, update: &Update) -> Option<CheckStatusInfo> {
         self.data.check(update)
     }
@@ -305,23 +307,23 @@ impl Scheduler {
         self.suspects.borrow().clone()
     }
 
-    /// Region and zone of the master, if it has any; known from [`Event::Subscribed`] on.
+    /// The master's region and zone, if it has any. Known from [`Event::Subscribed`] on.
     pub fn master_domain(&self) -> Option<FaultDomain> {
         self.master_domain.borrow().clone()
     }
 
-    /// Says one call; see [`Handle::call`].
+    /// Sends one call. See [`Handle::call`].
     ///
     /// # Errors
-    /// [`Ended`] when the subscription is over.
+    /// [`Ended`] if the subscription has ended.
     pub async fn call(&self, call: Call) -> Result<(), Ended> {
         self.handle.call(call).await
     }
 
-    /// Says calls in order, as a framework's core returns them.
+    /// Sends calls in order, as a framework's core returns them.
     ///
     /// # Errors
-    /// [`Ended`] when the subscription is over.
+    /// [`Ended`] if the subscription has ended.
     pub async fn call_all(&self, calls: impl IntoIterator<Item = Call>) -> Result<(), Ended> {
         for call in calls {
             self.handle.call(call).await?;
@@ -329,13 +331,13 @@ impl Scheduler {
         Ok(())
     }
 
-    /// Another way to say calls.
+    /// Returns a handle for sending calls.
     pub fn handle(&self) -> Handle {
         self.handle.clone()
     }
 
-    /// Ends the framework for good: its tasks are killed, and its id is worth nothing any more.
-    /// Returns once a master has confirmed it, which takes as long as no master is there.
+    /// Removes the framework permanently: its tasks are killed, and its id becomes invalid. Returns
+    /// once a master has confirmed it, so it waits for as long as no master is reachable.
     pub async fn teardown(mut self) {
         if self.call(Call::Teardown).await.is_ok() {
             let mut last = Vec::new();
@@ -345,8 +347,8 @@ impl Scheduler {
         }
     }
 
-    /// Leaves without a teardown: says what was called so far, closes the stream and returns. The
-    /// tasks live on for the failover timeout.
+    /// Disconnects without a teardown: sends the queued calls, closes the stream and returns. The
+    /// tasks keep running for the failover timeout.
     pub async fn stop(self) {
         let Self {
             events,
@@ -368,13 +370,13 @@ impl Scheduler {
     }
 }
 
-/// What woke the driver.
+/// The reason why the driver woke up.
 enum Turn {
     Calls(usize),
     Heard(Heard),
     /// The framework dropped its [`Scheduler`].
     Abandoned,
-    /// There is room in a queue, or a deadline has come.
+    /// A queue has room, or a deadline has passed.
     Again,
 }
 
@@ -385,12 +387,13 @@ struct Driver {
     clock: Clock,
     calls: mpsc::Receiver<Said>,
     events: mpsc::Sender<Event>,
-    /// Events that the framework's queue has no room for yet. The stream is not read meanwhile,
-    /// so this holds one batch and what the session itself says; HTTP/2 flow control holds the
-    /// rest back, until the master's own bound.
+    /// Events that do not fit into the framework's queue yet. The stream is not read meanwhile, so
+    /// this holds one batch plus the session's own events.
+    ///
+    /// HTTP/2 flow control holds back the rest, up to the master's own limit.
     undelivered: VecDeque<Event>,
     undelivered_max: usize,
-    /// Messages that the stream has no room for yet; no call is taken meanwhile.
+    /// Messages that do not fit into the stream yet. No further calls are accepted meanwhile.
     unsent: VecDeque<scheduler::Call>,
     link: Link,
     framework: Arc<OnceLock<FrameworkId>>,
@@ -407,7 +410,8 @@ impl Driver {
             let deadline = self.session.next_deadline();
             let now = self.clock.now();
             if deadline.is_some_and(|at| at <= now) && self.undelivered.is_empty() {
-                // What has arrived already counts before a heartbeat is missed.
+                // Messages that have already arrived are processed before a heartbeat counts as
+                // missed.
                 if !self.take_ready() {
                     let step = self.session.step(self.clock.now(), Input::Tick);
                     self.perform(step);
@@ -415,7 +419,7 @@ impl Driver {
                 continue;
             }
             let wake = deadline.map(|at| self.clock.instant(at));
-            // Only when the stream is behind: a clone of the sender is cheap, not free.
+            // Cloned only when the stream is backed up: cloning the sender is cheap, but not free.
             let full = (!self.unsent.is_empty())
                 .then(|| self.link.out().cloned())
                 .flatten();
@@ -426,7 +430,7 @@ impl Driver {
                 n = self.calls.recv_many(&mut calls, BATCH), if takes_calls => Turn::Calls(n),
                 heard = self.link.next(), if delivered => Turn::Heard(heard),
                 () = self.events.closed() => Turn::Abandoned,
-                // This task is the only sender: the room is still there in `flush`.
+                // This task is the only sender, so the capacity is still available in `flush`.
                 _ = self.events.reserve(), if !delivered => Turn::Again,
                 () = room(full.as_ref()), if full.is_some() => Turn::Again,
                 () = sleep_until(wake), if delivered => Turn::Again,
@@ -452,7 +456,7 @@ impl Driver {
         }
     }
 
-    /// Hands over what has room, without waiting.
+    /// Moves as many events and calls as fit into their queues, without waiting.
     fn flush(&mut self) {
         while let Some(event) = self.undelivered.pop_front() {
             if let Err(mpsc::error::TrySendError::Full(event)) = self.events.try_send(event) {
@@ -472,7 +476,7 @@ impl Driver {
         }
     }
 
-    /// Takes what the link has right now; whether it had anything.
+    /// Processes any input that the link has ready, and returns whether there was any.
     fn take_ready(&mut self) -> bool {
         use futures_util::FutureExt;
         let heard = self.link.next().now_or_never();
@@ -524,8 +528,8 @@ impl Driver {
                         }
                         Err(status) => {
                             let text = channel::status_text(&status);
-                            // The master's way to say that it ends the stream on purpose, after
-                            // everything that came before on it was dealt with.
+                            // With this code the master ends the stream deliberately, after
+                            // handling all earlier calls on it.
                             let clean = status.code() == tonic::Code::FailedPrecondition;
                             self.on_closed(format!("master {place}: {text}"), clean);
                         }
@@ -570,11 +574,11 @@ impl Driver {
                 Effect::Send(call) => self.say(*call),
                 Effect::Deliver(event) => {
                     if let Event::Disconnected { reason } = &event {
-                        // The framework is told, and says it in its own words.
+                        // The framework receives the event, and logs it in its own way.
                         tracing::debug!(%reason, "disconnected from the master");
                     }
                     if let Event::Subscribed { framework } = &event {
-                        // A session keeps its id, so the first one is the one.
+                        // A session keeps its id, so only the first one needs to be stored.
                         let _ = self.framework.set(framework.clone());
                         self.is_denied.store(false, Ordering::Relaxed);
                         self.master_domain
@@ -590,7 +594,8 @@ impl Driver {
         }
     }
 
-    /// Says a call. What is too much for one is not launched, and the framework hears that.
+    /// Sends a call. Tasks that would make it too large are not launched, and the framework is
+    /// notified.
     fn say(&mut self, mut call: scheduler::Call) {
         let refused = size::shrink(&mut call);
         self.unsent.push_back(call);
@@ -610,7 +615,7 @@ impl Driver {
 
     fn open(&mut self, connection: u64, master: String, subscribe: scheduler::Call) {
         let (out, calls) = mpsc::channel(BATCH);
-        // The queue is new and holds more than one.
+        // The queue is new, so it has room.
         let _ = out.try_send(subscribe);
         self.unsent.clear();
         let (masters, home) = (Arc::clone(&self.masters), self.home.clone());
@@ -622,7 +627,7 @@ impl Driver {
         };
     }
 
-    /// Says what was called before everybody left, and closes the stream in good order.
+    /// Sends the calls that were made before the framework stopped, and closes the stream cleanly.
     async fn leave(mut self, mut calls: Vec<Said>) {
         if self.ended {
             self.deliver_last().await;
@@ -647,7 +652,7 @@ impl Driver {
                 }
             }
             drop(out);
-            // The master ends its side once it has read ours to the end.
+            // The master closes its side once it has read this side to the end.
             while stream.next().await.is_some() {}
         });
         if flushed.await.is_err() {

@@ -1,13 +1,13 @@
-//! Which of several processes of a framework leads.
+//! Leader election among the processes of a framework.
 //!
-//! Each is an [`Election`] over one key of the masters' store. Whoever puts the key where none is
-//! leads; it renews the key's lease, and the others watch until the key is gone. So they also know
-//! who leads: the key's value says where.
+//! Each process runs an [`Election`] on one key of the masters' store. The process that creates the
+//! key is the leader, and renews the key's lease. The others watch until the key is deleted. The
+//! key's value holds the leader's address, so they also know the leader.
 //!
-//! **This is for liveness.** A process that stands still for longer than its lease may go on for a
-//! moment before it notices that it leads no more. What must not be done by two is fenced where it
-//! is done: by the version of a key that every commit to the store expects, by the master's single
-//! subscription per framework id, by the lock of a database.
+//! **This provides only liveness.** A process that stalls for longer than its lease may continue
+//! briefly before it notices that it is no longer the leader. Fence any action that two processes
+//! must not both perform where it takes effect: with the version of a key that every commit to the
+//! store expects, with the master's single subscription per framework id, or with a database lock.
 
 mod process;
 
@@ -30,14 +30,15 @@ use crate::store::{Entry, Expected, Store, StoreError, StoreOp, WatchEvent};
 /// The delays between attempts to reach a master.
 const RETRY: ExponentialBackoff =
     ExponentialBackoff::new(Duration::from_millis(50), Duration::from_secs(1));
-/// How often a leader on this machine is looked at: its death is known long before its lease ends.
+/// How often a leader on the same machine is checked, so that its death is detected long before its
+/// lease expires.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
-/// How long one who gave leadership up lets the others come first.
+/// How long a process that stepped down waits before it competes again, so that others can win.
 const COURTESY: Duration = Duration::from_secs(1);
-/// How long giving the key up may take; past it the lease does it.
+/// The timeout for deleting the key. After it, the key is left to expire with its lease.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The shortest lease of a leader and the longest.
+/// The shortest and the longest leader lease.
 const LEASE_MIN: Duration = Duration::from_millis(500);
 const LEASE_MAX: Duration = Duration::from_secs(3600);
 
@@ -52,10 +53,10 @@ pub struct LeaseError {
     given: Duration,
 }
 
-/// Whether an election can be held with this lease; for settings, before one is.
+/// Checks whether a lease is valid for an election. Use it to validate settings in advance.
 ///
 /// # Errors
-/// [`LeaseError`], with what leases can be.
+/// [`LeaseError`], which states the valid range.
 pub fn check_lease(given: Duration) -> Result<(), LeaseError> {
     if (LEASE_MIN..=LEASE_MAX).contains(&given) {
         Ok(())
@@ -82,12 +83,12 @@ pub struct ElectionConfig {
     pub alone: bool,
 }
 
-/// One who leads.
+/// The process that is the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Candidate {
-    /// Where it serves, `http://host:port`.
+    /// Its URL, `http://host:port`.
     pub url: String,
-    /// Names one run of one process.
+    /// Identifies one run of one process.
     pub process: String,
 }
 
@@ -106,13 +107,13 @@ pub enum LeaderState {
 }
 
 enum Order {
-    /// Let another lead; answers whether this one did.
+    /// Steps down. The response is whether this process was the leader.
     Abdicate(oneshot::Sender<bool>),
-    /// Compete no more.
+    /// Leaves the election.
     Leave(oneshot::Sender<()>),
 }
 
-/// One process' part in an election; it goes on until it leaves or is dropped.
+/// One process' participation in an election. It competes until it leaves or is dropped.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -144,7 +145,7 @@ pub struct Election {
 }
 
 impl Election {
-    /// Begins to compete, over a key of `store`.
+    /// Starts competing for a key of `store`.
     pub fn start(store: Store, terms: ElectionConfig) -> Self {
         let unknown = LeaderState::Unknown("the masters have not been contacted yet".to_owned());
         let (publish, standing) = watch::channel(unknown);
@@ -167,7 +168,7 @@ impl Election {
         }
     }
 
-    /// How things stand now.
+    /// The current state of the election.
     pub fn standing(&self) -> LeaderState {
         self.standing.borrow().clone()
     }
@@ -184,7 +185,7 @@ impl Election {
         *self.standing.borrow() == LeaderState::Leads
     }
 
-    /// Waits until things stand differently than when this was called last, and says how.
+    /// Waits until the state differs from that at the last call, and returns it.
     pub async fn changed(&mut self) -> LeaderState {
         if self.standing.changed().await.is_err() {
             return std::future::pending().await;
@@ -192,7 +193,8 @@ impl Election {
         self.standing.borrow_and_update().clone()
     }
 
-    /// Waits until this process does not lead, and says why: at once when it does not.
+    /// Waits until this process is not the leader, and returns the reason. Returns immediately if
+    /// it is not the leader now.
     pub async fn lost(&mut self) -> String {
         match self.standing.wait_for(|s| *s != LeaderState::Leads).await {
             Ok(standing) => match &*standing {
@@ -206,7 +208,8 @@ impl Election {
         }
     }
 
-    /// Waits until another process leads, and says which: at once when one does.
+    /// Waits until another process is the leader, and returns it. Returns immediately if one
+    /// already is.
     pub async fn follows(&mut self) -> Candidate {
         let follows = |s: &LeaderState| matches!(s, LeaderState::Follows(_));
         let leader = match self.standing.wait_for(follows).await.as_deref() {
@@ -219,15 +222,15 @@ impl Election {
         }
     }
 
-    /// Gives leadership up at once, lets others come first and goes on competing. False: this
-    /// process did not lead.
+    /// Steps down immediately, gives others time to win, and then competes again. Returns false if
+    /// this process was not the leader.
     pub async fn abdicate(&self) -> bool {
         let (done, answer) = oneshot::channel();
         let sent = self.orders.send(Order::Abdicate(done)).await;
         sent.is_ok() && answer.await.unwrap_or(false)
     }
 
-    /// Gives up at once and competes no more.
+    /// Gives up any leadership immediately and leaves the election.
     pub async fn leave(self) {
         let (done, answer) = oneshot::channel();
         if self.orders.send(Order::Leave(done)).await.is_ok() {
@@ -242,29 +245,29 @@ impl Drop for Election {
     }
 }
 
-/// The key as this process wrote it.
+/// The lease on the key that this process wrote.
 struct Held {
     version: u64,
-    /// From then on it leads no more, whatever the masters say.
+    /// The time at which this process stops leading, regardless of the masters' state.
     until: Timestamp,
     /// When the lease is to be renewed.
     renew_at: Timestamp,
 }
 
-/// What came of one attempt to lead.
+/// The outcome of one attempt to become the leader.
 enum Attempt {
     Won(Held),
-    /// Another leads.
+    /// Another process is the leader.
     Taken(allot::Candidate),
-    /// Somebody was faster, or an answer was lost: look again.
+    /// Another process was faster, or a response was lost: read the key again.
     Again,
     /// No master answered, or one rejected the attempt.
     Failed(StoreError),
-    /// The key holds something else than a candidate.
+    /// The key's value is not a candidate record.
     InvalidRecord,
 }
 
-/// Why this process leads no more.
+/// The reason why this process is no longer the leader.
 enum End {
     Lost(String),
     Abdicated,
@@ -282,7 +285,7 @@ struct Contest {
 }
 
 type Orders = mpsc::Receiver<Order>;
-/// Nobody to tell: the election was dropped.
+/// The sender that confirms a request to leave. `None` if the election was dropped.
 type Leaving = Option<oneshot::Sender<()>>;
 
 impl Contest {
@@ -316,7 +319,7 @@ impl Contest {
         }
     }
 
-    /// Competes until this process leads, or is to leave.
+    /// Competes until this process is the leader or must leave.
     async fn compete(&self, orders: &mut Orders) -> Result<Held, Leaving> {
         let mut retry = RETRY.first;
         loop {
@@ -346,7 +349,7 @@ impl Contest {
                     }
                 }
                 Attempt::Failed(error) => {
-                    // Whoever led when the masters were last heard of probably does still.
+                    // The last known leader is probably still the leader.
                     if !matches!(*self.standing.borrow(), LeaderState::Follows(_)) {
                         self.publish(LeaderState::Unknown(error.to_string()));
                     }
@@ -417,8 +420,8 @@ impl Contest {
         }
     }
 
-    /// Writes the key; its time counts from before it was asked for, and a tenth less, for clocks
-    /// that do not run alike.
+    /// Writes the key. The lease counts from before the request, and is shortened by a tenth for
+    /// clock drift.
     async fn put(&self, expected: Expected) -> Result<Held, StoreError> {
         let asked = self.clock.now();
         let op = StoreOp::put(self.terms.key.as_str(), self.value.clone())
@@ -432,7 +435,7 @@ impl Contest {
         })
     }
 
-    /// Returns once `leader` leads no more, or another does; or with what went wrong.
+    /// Returns once `leader` is no longer the leader, or with an error message if the watch fails.
     async fn until_gone(&self, leader: &allot::Candidate) -> Option<String> {
         let mut watch = match self.store.watch(&self.terms.key).await {
             Ok(watch) => watch,
@@ -468,10 +471,10 @@ impl Contest {
         }
     }
 
-    /// Leads, until the lease cannot be renewed in time or this process gives up.
+    /// Leads until the lease cannot be renewed in time or this process steps down.
     async fn lead(&self, mut held: Held, orders: &mut Orders) -> End {
         let mut problem = "the masters responded too late".to_owned();
-        // An answer that took as long as the lease is worth nothing.
+        // A response that took as long as the lease grants no leadership.
         if self.clock.now() < held.until {
             self.standing.send_replace(LeaderState::Leads);
         }
@@ -513,12 +516,13 @@ impl Contest {
         self.put(Expected::Version(held.version)).await
     }
 
-    /// The key is not as this process knew it: it wrote it and did not hear so, or it lost it.
+    /// Handles an unexpected version of the key: either this process wrote it and missed the
+    /// response, or it lost the key.
     async fn after_conflict(&self, held: &mut Held) -> Result<(), String> {
         let left = held.until.since(self.clock.now());
         let seen = tokio::time::timeout(left, self.read()).await;
         match seen {
-            // When the write that was not heard of began is not known: the time stays.
+            // The start time of the unconfirmed write is unknown, so the expiry stays unchanged.
             Ok(Ok(Some(entry))) if self.is_own(&entry) => held.version = entry.version,
             Ok(Ok(Some(_))) => return Err("another process is now the leader".to_owned()),
             Ok(Ok(None)) => return Err("the lease expired on the masters".to_owned()),
@@ -528,7 +532,8 @@ impl Contest {
         Ok(())
     }
 
-    /// Deletes the key if it is this process'. What fails is left to the lease.
+    /// Deletes the key if this process holds it. On failure, the key is left to expire with its
+    /// lease.
     async fn give_up(&self) {
         let farewell = async {
             loop {
@@ -563,7 +568,7 @@ fn candidate(entry: &Entry) -> Option<allot::Candidate> {
     candidate.filter(|candidate| !candidate.process.is_empty())
 }
 
-/// Waits; an order to leave ends it.
+/// Sleeps, unless a command to leave arrives first.
 async fn pause(pause: Duration, orders: &mut Orders) -> Result<(), Leaving> {
     tokio::select! {
         () = tokio::time::sleep(pause) => Ok(()),
@@ -571,7 +576,8 @@ async fn pause(pause: Duration, orders: &mut Orders) -> Result<(), Leaving> {
     }
 }
 
-/// Waits for an order to leave; whoever does not lead cannot abdicate.
+/// Waits for a command to leave. Commands to step down fail, because this process is not the
+/// leader.
 async fn hear(orders: &mut Orders) -> Leaving {
     loop {
         match orders.recv().await? {

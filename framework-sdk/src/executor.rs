@@ -1,8 +1,8 @@
 //! Write an executor: a program that agents start and that runs tasks for its framework.
 //!
-//! [`Executor::connect`] subscribes with the agent that the environment names and keeps the
-//! subscription up. What must not get lost is kept here until the agent has it in writing: tasks
-//! that were launched and updates that were sent are told again after every reconnection.
+//! [`Executor::connect`] subscribes with the agent named in the environment, and reconnects
+//! automatically. Launched tasks and sent updates must not be lost, so they are kept here until the
+//! agent has persisted them, and are sent again after every reconnection.
 //!
 //! ```no_run
 //! use allotment_framework_sdk::executor::{Event, Executor};
@@ -49,72 +49,72 @@ use tonic::transport::Endpoint;
 use crate::api::TaskState;
 use crate::clock::Clock;
 
-/// Calls that may wait for the agent.
+/// The capacity of the queue of calls to the agent.
 const CALLS_WAITING: usize = 1024;
-/// Events that may wait for the executor; then the agent waits.
+/// The capacity of the queue of events for the executor. When it is full, the agent waits.
 const EVENTS_WAITING: usize = 256;
-/// Between two attempts to reach the agent.
+/// The delay between two attempts to reach the agent.
 const RETRY: Duration = Duration::from_millis(100);
-/// An update that was not acknowledged is told again after so long.
+/// An unacknowledged update is sent again after this time.
 const REPEAT: Duration = Duration::from_secs(5);
-/// How much of them one SUBSCRIBE carries: half of what an agent accepts.
+/// The maximum size of the unacknowledged updates in one SUBSCRIBE: half of what an agent accepts.
 const UPDATES_LEN_MAX: usize = MESSAGE_LEN_MAX / 2;
-/// How long [`Executor::close`] waits for the agent to have everything.
+/// How long [`Executor::close`] waits for the agent to acknowledge all updates.
 const CLOSING: Duration = Duration::from_secs(5);
 
-/// What an executor hears.
+/// An event that an executor receives.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Event {
-    /// It is subscribed, for the first time or again.
+    /// The executor is subscribed, for the first time or again.
     Subscribed,
-    /// Run this task, and say TASK_RUNNING once it does.
+    /// Run this task, and report `TASK_RUNNING` once it runs.
     Launch(Task),
-    /// End this task, and say TASK_KILLED once it has.
+    /// Kill this task, and report `TASK_KILLED` once it has ended.
     Kill {
-        /// Which.
+        /// The task's id.
         task: TaskId,
-        /// How long it may take; `None`: as the executor likes.
+        /// The grace period. `None` leaves it to the executor.
         grace: Option<Duration>,
     },
-    /// The framework says something.
+    /// A message from the framework.
     Message(Bytes),
-    /// End every task and exit, within the grace period.
+    /// Kill every task and exit, within the grace period.
     Shutdown,
 }
 
 /// A task to run.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Task {
-    /// Its name in updates.
+    /// The task's id, for use in updates.
     pub id: TaskId,
-    /// For people.
+    /// A human-readable name.
     pub name: String,
-    /// What the framework wants of it.
+    /// The data that the framework attached to the task.
     pub data: Bytes,
-    /// What it may use.
+    /// The task's resources.
     pub resources: Resources,
-    /// Free-form.
+    /// Free-form labels.
     pub labels: BTreeMap<String, String>,
 }
 
-/// Why an executor cannot begin. Its `Debug` is the sentence too, because that is what a `main`
-/// which returns it prints.
+/// The reason why an executor cannot start. Its `Debug` output is the message too, because a `main`
+/// that returns the error prints that.
 #[derive(thiserror::Error)]
 pub enum ExecutorError {
-    /// The agent sets this variable; the program was started by hand, or cleared it.
+    /// A variable that the agent sets is missing: the program was started by hand, or cleared it.
     #[error("{name} is not set; this program must be started by an agent as an executor")]
     Environment {
-        /// Which variable.
+        /// The variable's name.
         name: &'static str,
     },
-    /// A variable holds what the agent would not put there.
+    /// A variable has a value that the agent would not set.
     #[error("{name} is {value:?}: {reason}")]
     Malformed {
-        /// Which variable.
+        /// The variable's name.
         name: &'static str,
-        /// What it holds.
+        /// Its value.
         value: String,
-        /// What is wrong with it.
+        /// The problem with the value.
         reason: String,
     },
 }
@@ -134,7 +134,7 @@ pub struct Executor {
     clock: Clock,
 }
 
-/// What the program tells the driver.
+/// A command from the executor program to the driver.
 #[derive(Debug)]
 enum Said {
     Update(Box<TaskStatus>),
@@ -150,7 +150,7 @@ impl Executor {
     pub fn connect() -> Result<Self, ExecutorError> {
         let driver = Driver::from_environment(|name| std::env::var(name).ok())?;
         let (events_in, events) = mpsc::channel(EVENTS_WAITING);
-        // The program's own words: it bounds them itself.
+        // Unbounded: these are the program's own calls, so the program limits them.
         let (said, said_queue) = mpsc::unbounded_channel();
         let driver = tokio::spawn(driver.run(events_in, said_queue));
         Ok(Self {
@@ -161,12 +161,12 @@ impl Executor {
         })
     }
 
-    /// The next event; `None` once the agent has ended this executor for good.
+    /// The next event, or `None` once the agent has ended this executor permanently.
     pub async fn next(&mut self) -> Option<Event> {
         self.events.recv().await
     }
 
-    /// Says how a task does. It is told again until the agent has it in writing.
+    /// Sends a task status update. It is retried until the agent has persisted it.
     pub fn update(&self, task: &TaskId, state: TaskState, message: Option<&str>) {
         self.report(TaskStatus {
             task_id: task.into(),
@@ -176,7 +176,7 @@ impl Executor {
         });
     }
 
-    /// The same with everything that a status can hold; what identifies it is filled in.
+    /// Like `update`, with a full status. The uuid, source and timestamp are filled in.
     pub fn report(&self, status: TaskStatus) {
         let _ = self.said.send(Said::Update(Box::new(TaskStatus {
             uuid: Some(Bytes::copy_from_slice(uuid::Uuid::new_v4().as_bytes())),
@@ -186,12 +186,12 @@ impl Executor {
         })));
     }
 
-    /// Says something to the framework; it may get lost.
+    /// Sends a message to the framework. It may be lost.
     pub fn message(&self, data: Bytes) {
         let _ = self.said.send(Said::Message(data));
     }
 
-    /// Waits, for a while, until the agent has every update; what to do last.
+    /// Waits, up to a timeout, until the agent has acknowledged every update. Call this last.
     pub async fn close(self) {
         let Self {
             said, mut driver, ..
@@ -203,14 +203,14 @@ impl Executor {
     }
 }
 
-/// Keeps the subscription.
+/// Maintains the subscription.
 #[derive(Debug)]
 struct Driver {
     framework: FrameworkId,
     executor: ExecutorId,
     endpoint: Endpoint,
     token: Option<MetadataValue<Ascii>>,
-    /// Tasks of which no update was acknowledged; the agent needs no more than their names.
+    /// The tasks that have no acknowledged update. The agent needs only their names.
     tasks: IndexMap<TaskId, mesos::TaskInfo>,
     /// Updates that were not acknowledged, oldest first.
     updates: IndexMap<Bytes, TaskStatus>,
@@ -284,7 +284,8 @@ impl Driver {
         }
     }
 
-    /// What SUBSCRIBE can carry of the updates that were not acknowledged; the others are repeated.
+    /// The unacknowledged updates that fit into SUBSCRIBE. The others are sent by the periodic
+    /// retry.
     fn first_updates(&self) -> Vec<call::Update> {
         let mut len = 0;
         let fits = |status: &&TaskStatus| {
@@ -295,7 +296,7 @@ impl Driver {
         first.map(|status| call::Update { status }).collect()
     }
 
-    /// One connection, as long as it stands.
+    /// Runs one connection until it ends.
     async fn session(
         &mut self,
         events: &mpsc::Sender<Event>,
@@ -354,7 +355,8 @@ impl Driver {
                             message: Some(call::Message { data }),
                             ..self.call(call::Type::Message)
                         },
-                        // Dropped without a word: what it said last still counts.
+                        // Even if the executor was dropped without `close`, its last updates are
+                        // still delivered.
                         Some(Said::Close) | None => {
                             self.closing = true;
                             if self.is_done() {
@@ -381,7 +383,7 @@ impl Driver {
         }
     }
 
-    /// The agent says no: for good, when it knows this executor no more.
+    /// Handles an error from the agent. It is permanent if the agent no longer knows this executor.
     fn refused(&self, status: &tonic::Status) -> Ended {
         match status.code() {
             tonic::Code::InvalidArgument
@@ -394,7 +396,7 @@ impl Driver {
         }
     }
 
-    /// Passes an event on; false when nobody listens any more.
+    /// Forwards an event to the program. Returns false if the program no longer receives events.
     async fn on_event(&mut self, wire: Wire, events: &mpsc::Sender<Event>) -> bool {
         let kind = wire.r#type();
         let mut heard = Vec::new();
@@ -434,7 +436,7 @@ impl Driver {
         }
         for event in heard {
             if events.send(event).await.is_err() && !self.closing {
-                // The program dropped its end without closing.
+                // The program dropped its receiver without closing.
                 return false;
             }
         }
@@ -464,10 +466,10 @@ impl Driver {
     }
 }
 
-/// How a connection ended.
+/// The way in which a connection ended.
 #[derive(Debug)]
 enum Ended {
-    /// For good.
+    /// The subscription has ended permanently.
     Over,
     Lost(String),
 }

@@ -1,7 +1,7 @@
-//! What comes beside updates: data of custom executors, addresses of containers, what checks found.
+//! Extra data of status updates: custom executors' data, container addresses and check results.
 //!
-//! It is Mesos' `TaskStatus.data` and `container_status`, kept beside [`Update`] for as long as that
-//! is not dealt with.
+//! This is Mesos' `TaskStatus.data` and `container_status`, kept separately from [`Update`] until
+//! the update is acknowledged.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,14 +15,14 @@ use bytes::Bytes;
 use crate::api::Update;
 use crate::groups::Progress;
 
-/// What came beside updates that are not acknowledged yet, by their uuid; clones show the same.
+/// The extra data of unacknowledged updates, keyed by uuid. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub struct ExecutorData(
     Arc<Mutex<BTreeMap<Bytes, Beside>>>,
     Arc<Mutex<BTreeMap<TaskId, Tracked>>>,
 );
 
-/// Kept by task, because answers to reconciliation have no uuid.
+/// Keyed by task, because reconciliation updates have no uuid.
 #[derive(Debug)]
 struct Tracked {
     progress: Progress,
@@ -39,8 +39,8 @@ struct Beside {
 }
 
 impl ExecutorData {
-    /// What the executor sent with this update, until it is acknowledged; `None` when it sent
-    /// nothing, and for updates that the master made.
+    /// The data that the executor sent with this update, until it is acknowledged. `None` if it
+    /// sent none, and for updates from the master.
     pub fn of(&self, update: &Update) -> Option<Bytes> {
         self.kept().get(update.uuid.as_ref()?)?.data.clone()
     }
@@ -53,7 +53,7 @@ impl ExecutorData {
         beside.map_or_else(Vec::new, |beside| beside.addresses.clone())
     }
 
-    /// What the task's check found last, as long as the update is not acknowledged.
+    /// The latest result of the task's check, until the update is acknowledged.
     pub fn check(&self, update: &Update) -> Option<CheckStatusInfo> {
         self.kept().get(update.uuid.as_ref()?)?.check
     }
@@ -132,7 +132,7 @@ impl ExecutorData {
     }
 
     fn kept(&self) -> MutexGuard<'_, BTreeMap<Bytes, Beside>> {
-        // Each change is whole, so what a panic left is good.
+        // Each change is atomic, so the map is valid even after a panic.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

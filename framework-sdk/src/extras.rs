@@ -1,7 +1,7 @@
-//! What a launch may say beyond [`crate::Task`] and [`crate::Executor`]: limits above the request,
-//! a check, the container around an executor.
+//! Launch options beyond [`crate::Task`] and [`crate::Executor`]: limits above the request, a
+//! check, and an executor's container.
 //!
-//! They go along with a raw call, by [`crate::Handle::call_with`].
+//! Send them with a raw call through [`crate::Handle::call_with`].
 //! [`TaskBuilder`](crate::scheduling::TaskBuilder) fills them in for you.
 
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Call, Task};
 
-/// What is said in addition of the tasks and executors of one call.
+/// Additional options for the tasks and executors of one call.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Extras {
     tasks: BTreeMap<String, TaskExtras>,
@@ -22,14 +22,15 @@ pub struct Extras {
     declaration: Option<Box<allot::ServiceDeclaration>>,
 }
 
-/// What is said in addition of one task.
+/// Additional options for one task.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TaskExtras {
-    /// What it may use of cpus and mem (MiB) while its agent has them to spare; may be infinite.
+    /// Its limits for cpus and mem (MiB), which it may use while its agent has spare capacity. They
+    /// may be infinite.
     #[serde(with = "crate::encoding::limits")]
     pub limits: BTreeMap<Name, f64>,
-    /// What its agent finds out again and again without judging it; see
+    /// A check that the agent runs periodically without acting on the result. See
     /// [`crate::Scheduler::check`].
     #[serde(with = "crate::encoding::optional_message")]
     pub check: Option<mesos::CheckInfo>,
@@ -43,15 +44,15 @@ pub struct TaskExtras {
     pub wrapper: Vec<String>,
 }
 
-/// What is said in addition of one executor.
+/// Additional options for one executor.
 #[derive(Debug, Clone, PartialEq, Default)]
 #[non_exhaustive]
 pub struct ExecutorExtras {
-    /// Of the default one: the network that its tasks share.
+    /// For the default executor: the network that its tasks share.
     pub container: Option<mesos::ContainerInfo>,
-    /// The Unix user of a custom one.
+    /// The Unix user of a custom executor.
     pub user: Option<String>,
-    /// The host account of a custom one; see [`Task::with_host_user`].
+    /// The host account of a custom executor. See [`Task::with_host_user`].
     pub host_user: Option<String>,
 }
 
@@ -126,17 +127,17 @@ impl Extras {
         }
     }
 
-    /// What is said of this task, to be filled in.
+    /// The options of this task, to be filled in.
     pub fn task(&mut self, id: &TaskId) -> &mut TaskExtras {
         self.tasks.entry(id.to_string()).or_default()
     }
 
-    /// What is said of this executor, to be filled in.
+    /// The options of this executor, to be filled in.
     pub fn executor(&mut self, id: &ExecutorId) -> &mut ExecutorExtras {
         self.executors.entry(id.to_string()).or_default()
     }
 
-    /// Whether nothing is said.
+    /// Whether no option is set.
     pub fn is_empty(&self) -> bool {
         self.tasks.is_empty()
             && self.executors.is_empty()
@@ -145,7 +146,7 @@ impl Extras {
             && self.declaration.is_none()
     }
 
-    /// Writes them into the launches of a call on its way out.
+    /// Adds the options to the launches of an outgoing call.
     pub fn add_to(&self, call: &mut scheduler::Call) {
         if call.request.is_some() {
             call.statement.clone_from(&self.statement);

@@ -38,7 +38,8 @@ pub fn are_supported(offer: &Offer) -> bool {
     offer.has_feature(features::GROUPS)
 }
 
-/// The call that replaces a volume's files. Repeat it until [`files_replaced`] has the answer.
+/// The call that replaces a volume's files. Repeat it until [`files_replaced`] returns the
+/// response.
 pub fn replace_files(agent: AgentId, executor: ExecutorId, request: &ReplaceFiles) -> Call {
     Call::Message {
         agent,

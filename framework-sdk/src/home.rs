@@ -1,5 +1,5 @@
-//! Which cluster a framework belongs to: the one that it was told, else the first one that it
-//! reached. It never goes over to another one by itself.
+//! The cluster that a framework belongs to: the configured one, or else the first one that it
+//! reached. A framework never switches to another cluster by itself.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -27,7 +27,7 @@ pub(crate) enum ClusterMismatch {
     MixedMasters(Vec<String>),
 }
 
-/// Shared by all connections of one process that belong together.
+/// The cluster id, shared by all related connections of one process.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Home(Arc<Mutex<Option<String>>>);
 
@@ -40,15 +40,15 @@ impl Home {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Its id, once it is known.
+    /// The cluster's id, once it is known.
     pub(crate) fn cluster(&self) -> Option<String> {
         self.known().clone()
     }
 
-    /// Whether the master at `place` that answered so is one of this cluster's.
+    /// Checks that the master at `place`, which sent this response, belongs to this cluster.
     ///
     /// # Errors
-    /// It is not: both ids, and what to do.
+    /// If it does not: a message with both ids and the fix.
     pub(crate) fn admit(
         &self,
         place: &str,
@@ -65,16 +65,16 @@ impl Home {
         }
     }
 
-    /// A master of this cluster was reached.
+    /// Binds to the cluster of a master that was reached.
     pub(crate) fn settle(&self, cluster: String) {
         *self.known() = Some(cluster);
     }
 }
 
-/// Whether masters of one list belong together, by what those said that answered.
+/// Checks that all listed masters that responded belong to the same cluster.
 ///
 /// # Errors
-/// They do not: who belongs where, and what to do.
+/// If they do not: a message with each master's cluster and the fix.
 pub(crate) fn agree(answers: &[(&str, String)]) -> Result<(), ClusterMismatch> {
     let Some((_, first)) = answers.first() else {
         return Ok(());

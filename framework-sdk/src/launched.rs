@@ -1,10 +1,10 @@
-//! Tasks that nobody has said anything of: which to ask about, and when to ask again.
+//! Tracks tasks without a status update: which ones to reconcile, and when to retry.
 //!
-//! A launch that was under way when a stream broke may have arrived or not. The master answers
-//! when it is asked, but not while the task's agent has yet to come back (Mesos:
-//! `reconciliation.md`), so it is asked again, with growing pauses, until every one is answered.
-//! So are the framework's own questions: one that starts anew asks about the launches of its
-//! earlier life, which no session remembers.
+//! A launch that was in flight when a stream broke may or may not have arrived. The master responds
+//! to reconciliation, but not until the task's agent has reregistered (Mesos: `reconciliation.md`).
+//! So the request is retried with backoff until every task has an update. The framework's own
+//! reconciliation requests are retried too: a restarted framework asks about the launches of its
+//! previous run, which no session remembers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,36 +12,37 @@ use std::time::Duration;
 use allotment_types::ExponentialBackoff;
 use allotment_types::{AgentId, TaskId, Timestamp};
 
-/// How many launches that were not heard of yet are remembered; beyond it they are left to the
+/// The maximum number of tracked launches without an update. Further ones are left to the
 /// framework's own reconciliation.
 const LAUNCHED_MAX: usize = 65_536;
-/// The first pause before a question is asked again: an agent that is there answers well within
-/// it.
+/// The first delay before a reconciliation is retried. A connected agent responds well within it.
 pub(crate) const ASK_AGAIN_MIN: Duration = Duration::from_secs(5);
-/// The longest pause; a master gives up agents that do not return after minutes.
+/// The longest delay. A master gives up on agents that do not return after minutes.
 pub(crate) const ASK_AGAIN_MAX: Duration = Duration::from_secs(300);
 
-/// Tasks that were sent to be launched, or asked about, and that were not heard of since.
+/// The tasks that were launched or reconciled, and have had no update since.
 #[derive(Debug, Default)]
 pub(crate) struct Launched {
     tasks: BTreeMap<TaskId, Option<AgentId>>,
-    /// Those of them that were asked about without an answer yet.
+    /// The tasks among them whose reconciliation has had no response yet.
     in_doubt: BTreeSet<TaskId>,
-    /// When to ask again, and the pause before it.
+    /// The time of the next retry, and the delay before it.
     again: Option<(Timestamp, Duration)>,
 }
 
 impl Launched {
-    /// This task was sent to be launched on the agent.
+    /// Records that this task was sent for launch on the agent.
     pub(crate) fn add(&mut self, task: &TaskId, agent: &AgentId) {
         if self.tasks.len() < LAUNCHED_MAX {
             self.tasks.insert(task.clone(), Some(agent.clone()));
         }
     }
 
-    /// The framework asks the master about these tasks. Agents that it does not name and that are
-    /// known here are added: a master says of a task that it does not know that it is gone when
-    /// its agent is there without it, and nothing for certain when it hears of no agent.
+    /// Records that the framework reconciles these tasks, and fills in missing agents that are
+    /// known here.
+    ///
+    /// The master reports an unknown task as gone if its agent is registered without it. Without an
+    /// agent id, it cannot give a definite state.
     pub(crate) fn ask(&mut self, now: Timestamp, tasks: &mut [(TaskId, Option<AgentId>)]) {
         for (task, agent) in tasks {
             let has_room = self.tasks.len() < LAUNCHED_MAX;
@@ -60,7 +61,7 @@ impl Launched {
         }
     }
 
-    /// Something was heard of a task that says where it stands.
+    /// Records that an update with a definite state arrived for a task.
     pub(crate) fn heard(&mut self, task: &TaskId) {
         self.tasks.remove(task);
         if self.in_doubt.remove(task) && self.in_doubt.is_empty() {
@@ -68,7 +69,7 @@ impl Launched {
         }
     }
 
-    /// Any of the launches so far may be lost; returns what to ask about, if anything.
+    /// Marks all launches so far as possibly lost. Returns the tasks to reconcile, if any.
     pub(crate) fn doubt_all(&mut self, now: Timestamp) -> Vec<(TaskId, Option<AgentId>)> {
         self.in_doubt = self.tasks.keys().cloned().collect();
         self.again = (!self.in_doubt.is_empty()).then(|| (now + ASK_AGAIN_MIN, ASK_AGAIN_MIN));
@@ -80,7 +81,7 @@ impl Launched {
         self.again.map(|(at, _)| at)
     }
 
-    /// What was not answered, when it is time to ask again.
+    /// The tasks without a response, if it is time to retry.
     pub(crate) fn ask_again(&mut self, now: Timestamp) -> Vec<(TaskId, Option<AgentId>)> {
         match self.again {
             Some((at, pause)) if at <= now => {

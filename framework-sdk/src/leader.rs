@@ -1,7 +1,7 @@
-//! Which of several masters leads, and a connection to it.
+//! Finds the leading master and connects to it.
 //!
-//! Any master of the cluster knows who leads. One that knows nobody is asked to wait: the moment
-//! a leader is elected is the moment we hear of it.
+//! Any master of the cluster knows the leader. A master that knows none is asked to hold the
+//! request, so the client learns of a leader as soon as it is elected.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use tonic::transport::Channel;
 use crate::channel::{self, PeerConnectError};
 use crate::home::{ClusterMismatch, Home, agree};
 
-/// How long masters may take to say which cluster is theirs, when several are listed.
+/// How long masters may take to report their cluster, when several are listed.
 const AGREE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The master that leads, or the only one there is.
+/// The leading master, or the only master.
 #[derive(Debug, Clone)]
 pub struct Leader {
     /// `http://host:port`.
@@ -28,7 +28,8 @@ pub struct Leader {
 /// Connects to the leader of the cluster that the master at `url` (`http://host:port`) belongs to.
 ///
 /// # Errors
-/// A sentence that says who could not be reached, or that nobody leads, and what to check.
+/// A message that names the unreachable master or reports that there is no leader, with a hint on
+/// what to check.
 pub async fn connect(url: &str) -> Result<Leader, String> {
     let (leader, _) = connect_at(url, &Home::default())
         .await
@@ -54,11 +55,11 @@ pub(crate) enum LeaderSearchError {
     NoLeader { place: String },
 }
 
-/// A leader and the term of its leadership; without one it is of a version that is always alone.
+/// A leader and its term. A master without a term is of a version that always runs alone.
 type Led = (Leader, Option<u64>);
 
-/// The same for a framework that belongs to one cluster and lists `masters`. While it belongs to
-/// none yet, all of those that answer must belong to the same one.
+/// Like `connect`, for a framework that belongs to one cluster and lists `masters`. If it has no
+/// cluster yet, all masters that respond must belong to the same one.
 pub(crate) async fn enter(
     url: &str,
     masters: &[String],
@@ -81,7 +82,7 @@ async fn connect_at(url: &str, home: &Home) -> Result<Led, LeaderSearchError> {
     Ok((Leader { url, channel }, term))
 }
 
-/// Looks for the leader of its own cluster.
+/// Searches for the leader of the framework's own cluster.
 struct Framework<'a>(&'a Home);
 
 impl Seeker for Framework<'_> {
@@ -129,10 +130,10 @@ fn place(url: &str) -> &str {
     url.strip_prefix("http://").unwrap_or(url)
 }
 
-/// Connects to the leader by the first of `masters` that answers.
+/// Connects to the leader through the first of `masters` that responds.
 ///
 /// # Errors
-/// What every one of them, or the way there, had to say.
+/// The errors from all of the masters, or from connecting to them.
 pub async fn find(masters: &[String]) -> Result<Leader, String> {
     let mut reasons: Vec<String> = Vec::new();
     for master in masters {

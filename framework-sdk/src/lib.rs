@@ -1,4 +1,5 @@
-//! Write a framework: subscribe, receive offers, launch tasks, hear how they do.
+//! The SDK for writing a framework: subscribe, receive offers, launch tasks and receive their
+//! status updates.
 //!
 //! Use the highest layer that fits:
 //!
@@ -7,20 +8,22 @@
 //! - [`runtime`]: a whole framework process, with standbys, durable state and an HTTP API.
 //! - [`driver`]: the connection, with raw offers. [`session`] is the same as a pure state machine.
 //!
-//! The other modules serve these:
+//! The other modules support these:
 //!
 //! - [`api`]: the session's events and calls. [`extras`], [`demand`] and [`wants`] extend them, and
-//!   [`plan`] is the master's answer.
-//! - [`config`]: who the framework is and where its masters are.
+//!   [`plan`] is the master's response to demand.
+//! - [`config`]: the framework's identity and its masters' addresses.
 //! - [`groups`]: init tasks, restarts, probes and shared volumes. [`executor`]: custom executors.
-//! - [`store`]: durable state in the masters. [`election`]: which of a framework's processes leads.
-//! - [`leader`]: which master leads. [`cluster`]: the agents and shares. [`sandbox`]: tasks' files.
+//! - [`store`]: durable state in the masters. [`election`]: leader election among a framework's
+//!   processes.
+//! - [`leader`]: finds the leading master. [`cluster`]: the agents and shares. [`sandbox`]: tasks'
+//!   files.
 //! - [`testing`]: a small harness. The crate `allotment-test-cluster` has the real master.
 //!
 //! `docs/writing-a-framework.md` is the tutorial.
 //!
-//! A framework needs no other crate of Allotment's: what signatures hold is here by its name, and
-//! whole in [`types`] (ids, resources, roles, time) and [`proto`] (Mesos' messages).
+//! A framework needs no other Allotment crate. The types in signatures are re-exported here by
+//! name, and in full in [`types`] (ids, resources, roles, time) and [`proto`] (Mesos' messages).
 
 #![warn(missing_docs)]
 

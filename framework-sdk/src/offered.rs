@@ -1,7 +1,8 @@
 //! The offers that a framework holds, and those that it seems to have forgotten.
 //!
-//! What is offered to one framework is offered to nobody else, so one that is neither used nor
-//! declined keeps its resources idle. Only the framework's author can mend that, and has to be told.
+//! Resources that are offered to one framework are offered to no other, so an offer that is neither
+//! accepted nor declined keeps them idle. Only the framework's author can fix that, so the SDK
+//! warns about it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -10,8 +11,8 @@ use allotment_types::{OfferId, Resources, Timestamp};
 
 use crate::api::Offer;
 
-/// After so long without an answer an offer counts as forgotten: answers take milliseconds, and
-/// whoever collects offers to choose among them is done within seconds.
+/// An offer counts as forgotten after this time without a response. Responses take milliseconds,
+/// and a framework that collects offers to choose among them needs only seconds.
 pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
@@ -24,7 +25,8 @@ struct Held {
 #[derive(Debug, Default)]
 pub(crate) struct Offered {
     held: BTreeMap<OfferId, Held>,
-    /// In the order of their arrival; without those at the front that were answered or told of.
+    /// The offers in order of arrival, without those at the front that were answered or warned
+    /// about.
     order: VecDeque<(Timestamp, OfferId)>,
 }
 
@@ -38,7 +40,8 @@ impl Offered {
         self.order.push_back((now, offer.id.clone()));
     }
 
-    /// The offer is used, declined or void; whether it was outstanding.
+    /// Removes an offer that was accepted, declined or rescinded. Returns whether it was
+    /// outstanding.
     pub(crate) fn remove(&mut self, offer: &OfferId) -> bool {
         let known = self.held.remove(offer).is_some();
         while let Some((_, first)) = self.order.front()
@@ -54,12 +57,13 @@ impl Offered {
         self.order.clear();
     }
 
-    /// What the offer holds.
+    /// The offer's resources.
     pub(crate) fn resources(&self, offer: &OfferId) -> Option<&Resources> {
         self.held.get(offer).map(|held| &held.resources)
     }
 
-    /// Names the offers that have waited too long since the last look, each of them once.
+    /// A warning about the offers that have timed out since the last call. Each offer is reported
+    /// once.
     pub(crate) fn forgotten(&mut self, now: Timestamp) -> Option<String> {
         let mut first = None;
         let mut others = 0;
@@ -128,7 +132,7 @@ mod tests {
         }
         assert!(!told.contains("others"), "{told}");
         assert_eq!(offered.forgotten(then + ANSWER_WITHIN * 9), None);
-        // It may still be used.
+        // The offer may still be used.
         assert!(offered.remove(&"O2".parse().unwrap()));
     }
 }

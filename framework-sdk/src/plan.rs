@@ -1,4 +1,4 @@
-//! The master's answer to [`crate::demand`]: agents, earmarked offers, and reasons for waiting.
+//! The master's response to [`crate::demand`]: agents, earmarked offers, and reasons for waiting.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,7 +10,7 @@ use allotment_types::{AgentId, FrameworkId, OfferId, Role};
 
 use crate::{Offer, wire};
 
-/// What the master last reported; cheap to clone.
+/// The master's latest plan. Cheap to clone.
 ///
 /// Read it from [`crate::Scheduler::plan`] before you handle [`crate::Event::Subscribed`] or
 /// [`crate::Event::Offers`]. Once you have stated demand, a change without offers is announced by
@@ -30,7 +30,7 @@ pub struct Plan {
     pub configured_roles: Arc<BTreeSet<Role>>,
     /// The entries that cannot start now.
     pub reasons: Arc<Vec<WaitReason>>,
-    /// What is wrong with the services of [`crate::Call::declare`]. A change makes a new `Arc`.
+    /// The problems with the services of [`crate::Call::declare`]. A change makes a new `Arc`.
     pub service_problems: Arc<Vec<Problem>>,
     earmarks: Arc<BTreeMap<String, String>>,
 }
@@ -46,7 +46,7 @@ impl Plan {
         self.reasons.iter().find(|reason| reason.key == key)
     }
 
-    /// Applies an update, and returns what was malformed in it.
+    /// Applies an update, and returns an error message for each malformed part.
     pub(crate) fn apply(&mut self, framework: &FrameworkId, update: PlanUpdate) -> Vec<String> {
         let mut problems = Vec::new();
         if !update.earmarks.is_empty() {
@@ -89,7 +89,7 @@ impl Plan {
         problems
     }
 
-    /// The offer is answered or void.
+    /// Removes the earmark of an offer that was answered or rescinded.
     pub(crate) fn forget(&mut self, offer: &OfferId) {
         if self.earmark(offer).is_some() {
             Arc::make_mut(&mut self.earmarks).remove(offer.as_str());

@@ -1,7 +1,7 @@
-//! What tasks leave in their sandboxes, read from their agents, while they write it.
+//! Reads the files in tasks' sandboxes from their agents, also while the tasks write them.
 //!
-//! [`Sandboxes`] finds agents by their ids, wherever they serve now; [`Sandbox`] is the agent at
-//! one address.
+//! [`Sandboxes`] finds agents by id at their current address. [`Sandbox`] is the agent at one
+//! address.
 
 use std::time::Duration;
 
@@ -21,19 +21,19 @@ pub use sandboxes::{Sandboxes, SandboxesError};
 
 mod sandboxes;
 
-/// How long an agent may take to answer; the bytes of a followed file come whenever they come.
+/// How long an agent may take to respond. The data of a followed file has no timeout.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why a sandbox could not be read.
+/// The reason why a sandbox could not be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SandboxError {
-    /// The agent cannot be reached, or the connection broke; retry from where it stopped.
+    /// The agent is unreachable, or the connection broke. Retry from the last position.
     #[error("{0}")]
     Unavailable(String),
-    /// No such task or file there.
+    /// The agent has no such task or file.
     #[error("{0}")]
     NotFound(String),
-    /// The agent refuses this request, whenever it is made.
+    /// The agent rejected the request, and a retry will not help.
     #[error("{0}")]
     Refused(String),
 }
@@ -45,24 +45,24 @@ pub struct Sandbox {
     client: SandboxClient<Channel>,
 }
 
-/// Which bytes of a file to read.
+/// The byte range of a file to read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Window {
-    /// From this byte on.
+    /// The offset of the first byte.
     pub offset: u64,
-    /// This many at most; `None`: to the end.
+    /// The maximum number of bytes. `None` reads to the end.
     pub length: Option<u64>,
-    /// Go on as the file grows, until the task has ended.
+    /// Keeps reading as the file grows, until the task has ended.
     pub follow: bool,
 }
 
-/// A byte of a file, to read on from after a connection broke.
+/// A position in a file, from which to resume after a broken connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Position {
-    /// Which file, as [`SandboxEntry::file`] or an earlier [`FileChunk`] named it; `None`: the one
-    /// that has the name now.
+    /// The file's identity, from [`SandboxEntry::file`] or an earlier [`FileChunk`]. `None` means
+    /// the file that currently has the name.
     pub file: Option<u64>,
-    /// The byte in it.
+    /// The byte offset in the file.
     pub offset: u64,
 }
 
@@ -98,8 +98,8 @@ impl Sandbox {
         })
     }
 
-    /// Streams `window` of the file `path` ("stdout", "out/result.txt") of a task's sandbox, piece
-    /// by piece and without gaps. Dropping the stream ends the reading.
+    /// Streams `window` of the file `path` ("stdout", "out/result.txt") in a task's sandbox, in
+    /// chunks and without gaps. Dropping the stream stops the read.
     ///
     /// # Errors
     /// [`SandboxError`], here or as the last item of the stream.
@@ -128,12 +128,12 @@ impl Sandbox {
         Ok(pieces.map(|piece| piece.map(|piece| piece.bytes)))
     }
 
-    /// Streams the file `path` from a byte on, as it grows and in those that take its name when it
-    /// is rotated ("stdout" becomes "stdout.1"), until the task has ended.
+    /// Streams the file `path` from a position until the task has ended. It follows the file as it
+    /// grows and across rotations ("stdout" becomes "stdout.1").
     ///
     /// # Errors
-    /// [`SandboxError`], here or as the last item of the stream; after
-    /// [`SandboxError::Unavailable`] go on from [`FileChunk::next`] of the last chunk.
+    /// [`SandboxError`], here or as the last item of the stream. After
+    /// [`SandboxError::Unavailable`], resume from [`FileChunk::next`] of the last chunk.
     pub async fn follow(
         &self,
         framework: &FrameworkId,
@@ -176,7 +176,7 @@ impl Sandbox {
             let mut at = from;
             Ok(stream.map(move |chunk| {
                 let chunk = chunk.map_err(|status| error(&place, &status))?;
-                // Another file, or one that was cut off, begins at its beginning.
+                // A different file, or a truncated one, starts at offset 0.
                 let anew = chunk.gap() || at.file.is_some_and(|file| chunk.file != Some(file));
                 let due = if anew { 0 } else { at.offset };
                 if chunk.offset != due {
@@ -253,7 +253,7 @@ pub async fn list(
         .await
 }
 
-/// The beginning of a file as text, `len_max` bytes at most; what is not UTF-8 is replaced.
+/// The beginning of a file as text, at most `len_max` bytes. Invalid UTF-8 is replaced.
 ///
 /// # Errors
 /// [`SandboxError`].

@@ -1,8 +1,10 @@
-//! For frameworks that serve: who calls, and what he may; and what this process shows itself.
+//! Authentication and authorization for frameworks that serve requests, and this process' own
+//! credentials.
 //!
-//! A program joins a secured cluster with `allot login TOKEN --credentials FILE`, and finds the file
-//! by the environment variable `ALLOT_CREDENTIALS`. Everything in this crate then speaks TLS, under
-//! the same addresses as before. Without it everything is in the clear, and nobody looks at rights.
+//! A program joins a secured cluster with `allot login TOKEN --credentials FILE`, and finds the
+//! file through the environment variable `ALLOT_CREDENTIALS`. Everything in this crate then uses
+//! TLS, at the same addresses as before. Without credentials everything is plaintext, and no
+//! permissions are checked.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -10,7 +12,7 @@
 //!
 //! let credentials = Credentials::of_process()?.clone();
 //! let listener = tokio::net::TcpListener::bind("0.0.0.0:7000").await?;
-//! // Takes TLS and clear text on one port, and knows who is at the other end.
+//! // Accepts TLS and plaintext on one port, and identifies the peer.
 //! let incoming = Incoming::new(listener, credentials.clone());
 //! let guard = Guard::new(credentials);
 //! # let (peer, headers) = todo!();

@@ -1,21 +1,22 @@
 //! The scheduler's side of a subscription as a pure state machine.
 //!
 //! [`Session`] turns [`Call`]s into wire messages and wire messages into [`Event`]s, keeps the
-//! framework's id over reconnections, and decides when to connect where. It knows neither
-//! sockets nor clocks: [`crate::driver`] gives it both, and so may a simulator.
+//! framework's id across reconnections, and decides when and where to connect. It uses neither
+//! sockets nor clocks: [`crate::driver`] provides both, and so may a simulator.
 //!
-//! `connection`: when to connect where; `events`: what a master says; `calls`: what the framework
-//! says; `acknowledged`: the updates that do not come twice; `readiness`: which tasks get traffic.
+//! `connection` decides when and where to connect. `events` handles the master's events, and
+//! `calls` the framework's calls. `acknowledged` filters duplicate updates. `readiness` tracks
+//! which tasks receive traffic.
 //!
-//! What it promises a framework:
-//! - The first master that answers SUBSCRIBED is kept until its stream breaks or goes silent;
-//!   then the masters are tried in turn, forever, with growing pauses.
-//! - A task that was passed to [`Call::Accept`] is heard of: a launch that could not be sent ends
-//!   in TASK_DROPPED at once, one that was in flight when the stream broke is reconciled, again
-//!   and again until the master answers.
-//! - A status update that was acknowledged does not come twice.
-//! - A malformed event is refused with a reason and changes nothing; a malformed offer is given
-//!   back.
+//! It guarantees the following to a framework:
+//! - The first master that responds with SUBSCRIBED is used until its stream breaks or becomes
+//!   silent. Then the masters are tried in turn, forever, with backoff.
+//! - Every task passed to [`Call::Accept`] gets a status update. A launch that could not be sent
+//!   ends in `TASK_DROPPED` at once. One that was in flight when the stream broke is reconciled
+//!   repeatedly until the master responds.
+//! - An acknowledged status update is not delivered twice.
+//! - A malformed event is rejected with a reason and changes nothing. A malformed offer is
+//!   declined.
 
 mod acknowledged;
 mod calls;
@@ -41,10 +42,10 @@ use crate::wants::OfferRequirements;
 use acknowledged::Acknowledged;
 use connection::Link;
 
-/// From opening a connection to SUBSCRIBED; a master that recovers its registry answers later,
-/// and is then tried again.
+/// The time allowed from opening a connection to SUBSCRIBED. A master that is recovering its
+/// registry takes longer, and is then tried again.
 pub const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Missed heartbeats after which a stream counts as dead: Mesos' five.
+/// The number of missed heartbeats after which a stream counts as dead: five, as in Mesos.
 pub const HEARTBEATS_MISSED_MAX: u32 = 5;
 /// The agents with tasks of this framework that have stopped responding, but are not unreachable yet.
 pub type SuspectAgents = std::sync::Arc<std::collections::BTreeSet<allotment_types::AgentId>>;
@@ -54,12 +55,12 @@ pub const BACKOFF_MIN: Duration = Duration::from_millis(100);
 /// The longest pause between two rounds.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
-/// What a session is told.
+/// An input of a session.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Input {
-    /// The clock moved; due at [`Session::next_deadline`].
+    /// Time has passed. Due at [`Session::next_deadline`].
     Tick,
-    /// A message came over connection number `connection`.
+    /// A message arrived on connection number `connection`.
     Received {
         /// From [`Effect::Connect`].
         connection: u64,
@@ -70,41 +71,42 @@ pub enum Input {
     Closed {
         /// From [`Effect::Connect`].
         connection: u64,
-        /// Why, in words; with the address and what to check when it could not be opened.
+        /// A human-readable reason. If the connection could not be opened, it includes the address
+        /// and what to check.
         reason: String,
-        /// The master ended the stream in good order.
+        /// The master ended the stream cleanly.
         clean: bool,
     },
-    /// The framework says something.
+    /// The framework makes a call.
     Call(Call),
 }
 
-/// What a session asks of whoever drives it.
+/// An action for the session's driver to perform.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
     /// Open a stream to `master` and send `subscribe` as its first message. Any earlier
     /// connection is closed by now.
     Connect {
-        /// Names the connection in [`Input`]s; stale ones are ignored.
+        /// Identifies the connection in [`Input`]s. Inputs of stale connections are ignored.
         connection: u64,
         /// `http://host:port`.
         master: String,
         /// The first message.
         subscribe: Box<scheduler::Call>,
     },
-    /// Close the connection; nothing that still comes from it matters.
+    /// Close the connection, and ignore anything that still arrives on it.
     Disconnect,
-    /// Send over the current connection.
+    /// Send a call on the current connection.
     Send(Box<scheduler::Call>),
-    /// Hand to the framework.
+    /// Deliver an event to the framework.
     Deliver(Event),
-    /// The master sent something malformed; log it.
+    /// The master sent a malformed message. Log the reason.
     Refused(String),
-    /// The session is over: after [`Event::Error`], or after a teardown went through.
+    /// The session has ended, after [`Event::Error`] or a completed teardown.
     End,
 }
 
-/// What one step asks; a session keeps nothing durable.
+/// The effects of one step. A session persists nothing.
 pub type Step = Effects<Infallible, Effect>;
 
 /// One framework's subscription.
@@ -115,25 +117,26 @@ pub struct Session {
     masters: Vec<String>,
     framework: Option<FrameworkId>,
     link: Link,
-    /// Which of `masters` is being used or tried.
+    /// The index in `masters` of the master that is in use or being tried.
     master: usize,
-    /// Masters tried in a row without a subscription.
+    /// The number of consecutive masters tried without a subscription.
     failures: u32,
-    /// Subscriptions that broke and are not forgiven yet.
+    /// The number of broken subscriptions that still count towards the backoff.
     broken: u32,
     connections: u64,
-    /// Names this session to masters.
+    /// Identifies this session to masters.
     process: u64,
     jitter: Random,
     suppressed: bool,
-    /// What the latest SUBSCRIBE said of it; the framework may change its mind before the answer.
+    /// The suppression state in the latest SUBSCRIBE. The framework may change it before the
+    /// response.
     subscribed_suppressed: bool,
-    /// The framework wants to be gone; kept until the master confirmed it.
+    /// The framework requested a teardown, which the master has not confirmed yet.
     tearing_down: bool,
-    /// What the framework wants to be offered.
+    /// The framework's requirements for offers.
     wants: OfferRequirements,
     offers: Offered,
-    /// What the framework's author should know, until somebody asks for it.
+    /// A warning for the framework's author, until it is taken.
     warning: Option<String>,
     data: ExecutorData,
     pub(crate) plan: SharedPlan,
@@ -142,15 +145,17 @@ pub struct Session {
     acknowledged: Acknowledged,
     launched: Launched,
     readiness: readiness::Decisions,
-    /// The reasons that the framework was told since it was last subscribed, so that it is not
-    /// told the same every round.
+    /// The disconnection reasons reported since the last subscription, so that the same one is not
+    /// reported every round.
     told: BTreeSet<String>,
 }
 
 impl Session {
-    /// A session that connects at its first [`Input::Tick`]. `seed` is drawn at random for each
-    /// session: it names it to masters, which tell by it a SUBSCRIBE that comes late from one of
-    /// another process, and spreads reconnections of many frameworks over time.
+    /// Creates a session that connects at its first [`Input::Tick`].
+    ///
+    /// Draw `seed` at random for each session. It identifies the session to masters, which use it
+    /// to distinguish a late SUBSCRIBE from that of another process. It also spreads the
+    /// reconnections of many frameworks over time.
     ///
     /// # Errors
     /// [`ConfigError`] from [`Config::validate`].
@@ -201,7 +206,7 @@ impl Session {
         self
     }
 
-    /// The framework's id, once a master gave it or when the configuration did.
+    /// The framework's id, once a master has assigned it or if the configuration has one.
     pub fn framework(&self) -> Option<&FrameworkId> {
         self.framework.as_ref()
     }
@@ -211,13 +216,13 @@ impl Session {
         matches!(self.link, Link::Subscribed { .. })
     }
 
-    /// What the framework's author should know, such as an offer that was forgotten; each once.
-    /// Heartbeats bring it up, so ask after every [`Input::Received`].
+    /// Takes the pending warning for the framework's author, such as a forgotten offer. Each is
+    /// returned once. Heartbeats trigger warnings, so call this after every [`Input::Received`].
     pub fn take_warning(&mut self) -> Option<String> {
         self.warning.take()
     }
 
-    /// What executors sent beside their updates; clones show the same.
+    /// The data that executors attached to their updates. Clones share it.
     pub fn executor_data(&self) -> ExecutorData {
         self.data.clone()
     }
@@ -255,7 +260,7 @@ impl Session {
         step
     }
 
-    /// Region and zone of the master that was last subscribed with, if it has any.
+    /// The region and zone of the master of the latest subscription, if it has any.
     pub fn master_domain(&self) -> Option<&FaultDomain> {
         self.master_domain.as_ref()
     }
@@ -272,7 +277,7 @@ impl Session {
         }
     }
 
-    /// Takes one input and says what follows.
+    /// Processes one input and returns its effects.
     pub fn step(&mut self, now: Timestamp, input: Input) -> Step {
         let mut out = Vec::new();
         match input {

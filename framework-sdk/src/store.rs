@@ -1,9 +1,9 @@
-//! A framework's state, kept by the masters: it outlives the framework's machine.
+//! A framework's state, stored by the masters so that it outlives the framework's machine.
 //!
-//! [`StoreOp`]s are plain values, so that a pure core can emit them; [`Store`] performs them.
-//! What the keys and values mean is left to the framework. [`watch`](mod@watch) holds what a
-//! watcher hears; who of several processes leads is decided over such keys in [`crate::election`].
-//! [`table`] makes typed records, and [`limits`] decides whether they fit.
+//! [`StoreOp`]s are plain values, so that a pure core can emit them, and [`Store`] performs them.
+//! The framework defines the meaning of keys and values. [`watch`](mod@watch) has the events that a
+//! watcher receives. [`crate::election`] uses such keys to elect a leader among several processes.
+//! [`table`] provides typed records, and [`limits`] checks whether they fit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,17 +34,17 @@ pub use watch::{Watch, WatchEvent};
 
 /// The largest value, in bytes.
 pub const VALUE_LEN_MAX: usize = 1024 * 1024;
-/// The most bytes that one namespace may hold.
+/// The maximum size of one namespace, in bytes.
 pub const NAMESPACE_LEN_MAX: usize = 64 * 1024 * 1024;
 /// How long a commit or a listing may take; a registry write takes milliseconds.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// What one operation costs on the wire beside its key and value.
+/// The wire size of one operation in addition to its key and value.
 const OP_OVERHEAD: usize = 32;
 
-/// What a key must be like for a commit to happen.
+/// The precondition on a key for a commit to succeed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Expected {
-    /// Anything goes.
+    /// No precondition.
     #[default]
     Any,
     /// The key must not exist.
@@ -66,18 +66,19 @@ impl std::fmt::Display for Expected {
 /// One write of a commit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoreOp {
-    /// Which key.
+    /// The key to write.
     pub key: String,
     /// Its new value; `None` deletes the key.
     pub value: Option<Bytes>,
-    /// What must hold now.
+    /// The precondition on the key.
     pub expected: Expected,
-    /// The key is deleted unless it is written again within this time; `None`: it stays.
+    /// The key is deleted unless it is written again within this time. `None` keeps it
+    /// indefinitely.
     pub lease: Option<Duration>,
 }
 
 impl StoreOp {
-    /// Writes `value` whatever was there.
+    /// Writes `value` unconditionally.
     pub fn put(key: impl Into<String>, value: impl Into<Bytes>) -> Self {
         Self {
             key: key.into(),
@@ -87,7 +88,7 @@ impl StoreOp {
         }
     }
 
-    /// Deletes the key whatever was there.
+    /// Deletes the key unconditionally.
     pub fn delete(key: impl Into<String>) -> Self {
         Self {
             key: key.into(),
@@ -97,16 +98,15 @@ impl StoreOp {
         }
     }
 
-    /// The same write, but only when the key is as expected.
+    /// Adds a precondition on the key to this write.
     #[must_use]
     pub fn expecting(mut self, expected: Expected) -> Self {
         self.expected = expected;
         self
     }
 
-    /// The same write, but the masters delete the key unless it is written again within `lease`:
-    /// 100 ms to a day, in whole milliseconds. When another master begins to lead, every lease has
-    /// its whole time again.
+    /// Adds a lease: the masters delete the key unless it is written again within `lease`, which is
+    /// 100 ms to a day, in whole milliseconds. A new leading master restarts every lease.
     #[must_use]
     pub fn leased(mut self, lease: Duration) -> Self {
         self.lease = Some(lease);
@@ -126,7 +126,7 @@ impl StoreOp {
                 Expected::Absent => Some(0),
                 Expected::Version(version) => Some(version),
             },
-            // What is too long for the field is too long for the masters, who say so.
+            // A lease that overflows the field is also too long for the masters, which reject it.
             lease_ms: self
                 .lease
                 .map(|lease| u64::try_from(lease.as_millis()).unwrap_or(u64::MAX)),
@@ -134,7 +134,7 @@ impl StoreOp {
     }
 }
 
-/// The same commit with each key named once, as the masters want it.
+/// Merges the operations of a commit so that each key appears once, as the masters require.
 fn once_each(ops: &[StoreOp]) -> Result<Vec<StoreOp>, StoreError> {
     let mut each: IndexMap<&str, StoreOp> = IndexMap::with_capacity(ops.len());
     for op in ops {
@@ -179,35 +179,35 @@ impl From<allot::StoreEntry> for Entry {
     }
 }
 
-/// Why the store did not do it.
+/// The reason why a store operation failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
-    /// Somebody else wrote the key: read it again and decide anew.
+    /// Another client wrote the key. Read it again and retry.
     #[error(
         "key {key:?} was expected {} but {}; read it again and retry",
         Version("at", *expected, "not to exist"), Version("is at", *found, "does not exist")
     )]
     Conflict {
-        /// Which key.
+        /// The key.
         key: String,
-        /// The version that was expected; 0: that it does not exist.
+        /// The expected version. 0 means that the key was expected not to exist.
         expected: u64,
-        /// The version that it has; 0: it does not exist.
+        /// The actual version. 0 means that the key does not exist.
         found: u64,
     },
-    /// Past a limit; nothing was written.
+    /// A limit was exceeded. Nothing was written.
     #[error("{0}")]
     TooLarge(String),
-    /// No master answered. Retry; when `maybe_applied`, list first or expect a version, because
-    /// the commit may have happened.
+    /// No master responded. Retry. If `maybe_applied`, the commit may have happened, so list first
+    /// or expect a version.
     #[error("the masters' store cannot be reached: {reason}; retry")]
     Unavailable {
-        /// Why, with the address and what to check.
+        /// The reason, with the address and what to check.
         reason: String,
-        /// Whether the request may have reached a master all the same.
+        /// Whether the request may have reached a master anyway.
         maybe_applied: bool,
     },
-    /// The masters will never do this.
+    /// The masters rejected the request, and a retry will not help.
     #[error("the masters' store rejected the request: {0}")]
     Refused(String),
 }
@@ -219,7 +219,7 @@ impl StoreError {
     }
 }
 
-/// A version in words, after those that lead to it; 0 has its own.
+/// Formats a version after a prefix, or a separate text for version 0.
 struct Version(&'static str, u64, &'static str);
 
 impl std::fmt::Display for Version {
@@ -276,8 +276,8 @@ impl Store {
         Self::within(None, masters, namespace)
     }
 
-    /// The same in the cluster of this id, from an earlier [`Self::cluster`]: masters of others are
-    /// refused. `None`: the first one that is reached, from then on.
+    /// Like `new`, but only in the cluster with this id, from an earlier [`Self::cluster`]. Masters
+    /// of other clusters are rejected. With `None`, it binds to the first cluster that it reaches.
     ///
     /// # Errors
     /// As [`Self::new`].
@@ -301,8 +301,8 @@ impl Store {
         })
     }
 
-    /// The id of the cluster that keeps this store, once one was told or reached. A framework that
-    /// passes it on to [`crate::Scheduler::within`] subscribes where its state is, or nowhere.
+    /// The id of the cluster that holds this store, once it is given or reached. A framework that
+    /// passes it to [`crate::Scheduler::within`] subscribes only in the cluster that has its state.
     pub fn cluster(&self) -> Option<String> {
         self.shared.home.cluster()
     }
@@ -312,14 +312,14 @@ impl Store {
         &self.namespace
     }
 
-    /// Performs all of `ops` or none; returns the version that every written key has now. Returns
-    /// once the masters keep it.
+    /// Performs `ops` atomically, and returns the new version of every written key once the masters
+    /// have persisted the commit.
     ///
-    /// A key may be named several times: the last write counts, and every expectation is of what
-    /// was there before the commit.
+    /// A key may appear several times. The last write wins, and every precondition refers to the
+    /// state before the commit.
     ///
     /// # Errors
-    /// [`StoreError`]; nothing was written unless it says `maybe_applied`.
+    /// [`StoreError`]. Nothing was written unless it has `maybe_applied`.
     pub fn commit<'a>(&'a self, ops: &'a [StoreOp]) -> BoxFuture<'a, Result<u64, StoreError>> {
         Box::pin(async move {
             if let Some(op) = ops
@@ -371,8 +371,8 @@ impl Store {
         })
     }
 
-    /// The entries whose keys begin with `prefix`, then every change of them, as soon as it is
-    /// durable and in the order of versions.
+    /// Streams the entries whose keys begin with `prefix`, and then every change to them, in
+    /// version order and as soon as it is durable.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -385,9 +385,9 @@ impl Store {
             .await
     }
 
-    /// Performs `request` on the master used last, or on the next ones while the request has
-    /// certainly not been performed (or is `harmless` to repeat).
-    // Not `AsyncFn`: the compiler could not tell that its future may move between threads.
+    /// Performs `request` on the master used last. Tries the next ones as long as the request has
+    /// certainly not been performed, or is `harmless` to repeat.
+    // Not `AsyncFn`: the compiler could not prove that its future is `Send`.
     async fn on_some_master<T, F>(
         &self,
         harmless: bool,
@@ -397,7 +397,7 @@ impl Store {
         F: Future<Output = Result<T, Status>>,
     {
         let mut reasons: Vec<String> = Vec::new();
-        // Once more than there are: the leader that was used last may lead no more.
+        // One attempt more than there are masters: the one used last may no longer be the leader.
         for _ in 0..=self.shared.masters.len() {
             let (master, channel) = match self.channel().await {
                 Ok(found) => found,
@@ -420,7 +420,7 @@ impl Store {
             };
             let place = self.place(master);
             match classify(&status, &place) {
-                // Not the leader: certainly not performed.
+                // Not the leader, so the request was certainly not performed.
                 Outcome::Elsewhere(reason) => reasons.push(reason),
                 Outcome::Unclear(reason) => {
                     self.next_master(master).await;
@@ -462,7 +462,7 @@ impl Store {
         Ok((master, channel))
     }
 
-    /// Turns to the next master, unless another call did already.
+    /// Switches to the next master, unless another call already did.
     async fn next_master(&self, failed: usize) {
         let mut current = self.shared.current.lock().await;
         if current.master == failed {

@@ -1,18 +1,18 @@
 //! Drive a framework's core without a cluster.
 //!
-//! [`Harness`] plays the master and its agents for a closure that takes events and returns calls.
-//! It holds the framework to the rules: every offer is answered and used once, tasks make sense and
-//! fit into their offers, ids are unique among live tasks. Updates that are not acknowledged come
-//! again. It offers in one role and has no filters: offers come when the test says so.
+//! [`Harness`] acts as the master and its agents for a closure that takes events and returns calls.
+//! It enforces the rules: every offer is answered and used once, tasks are valid and fit into their
+//! offers, and ids are unique among live tasks. Unacknowledged updates are sent again. It offers in
+//! one role and has no filters: offers are made when the test requests them.
 //!
-//! To test a [`Framework`](crate::runtime::Framework) against the real master, with its plan, quotas,
-//! durable state and faults, use the crate `allotment-test-cluster`.
+//! To test a [`Framework`](crate::runtime::Framework) against the real master, with its plan,
+//! quotas, durable state and faults, use the crate `allotment-test-cluster`.
 //!
 //! ```
 //! use allotment_framework_sdk::testing::Harness;
 //! use allotment_framework_sdk::{Command, Event, Task};
 //!
-//! // A framework that runs one task on the first offer it gets, and gives back all others.
+//! // A framework that runs one task on the first offer it gets, and declines all others.
 //! let (id, resources) = ("t1".parse().unwrap(), "cpus:1; mem:32".parse().unwrap());
 //! let mut waiting = vec![Task::new(id, resources, Command::Shell("true".to_owned()))];
 //! let mut cluster = Harness::new(|_now, event| match event {
@@ -57,8 +57,8 @@ use held::Held;
 use launch::Launch;
 use updates::Updates;
 
-/// A cluster of imaginary agents around a framework. Its methods panic, with a sentence, when the
-/// framework breaks a rule or the test names what does not exist.
+/// A cluster of fake agents around a framework. Its methods panic with an explanation if the
+/// framework breaks a rule or the test names something that does not exist.
 #[derive(Debug)]
 pub struct Harness<F> {
     framework: F,
@@ -127,13 +127,13 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
         self
     }
 
-    /// What the clock says.
+    /// The current virtual time.
     pub fn now(&self) -> Timestamp {
         self.now
     }
 
-    /// Time passes. Updates that wait for their acknowledgement come again after 10 s, and then
-    /// with growing pauses; nothing else happens.
+    /// Advances time. Unacknowledged updates are sent again after 10 s, and then with backoff.
+    /// Nothing else happens.
     pub fn advance(&mut self, time: Duration) {
         self.now = self.now + time;
         self.repeat_updates(false);
@@ -151,15 +151,14 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
         self.agents.insert(parse(name), Agent { free });
     }
 
-    /// The framework hears that it is subscribed, and then every update again that it has not
-    /// acknowledged.
+    /// Delivers the subscription event, and then every unacknowledged update again.
     pub fn subscribed(&mut self) {
         let framework = self.id.clone();
         self.deliver(Event::Subscribed { framework });
         self.repeat_updates(true);
     }
 
-    /// The framework loses its master; its offers are void.
+    /// Disconnects the framework from its master. Its offers become invalid.
     pub fn disconnected(&mut self) {
         for (_, (agent, resources)) in self.offers.take_all() {
             self.give_back(&agent, &resources);
@@ -168,7 +167,7 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
         self.deliver(Event::Disconnected { reason });
     }
 
-    /// Offers everything that is free, one offer for each agent; nothing while the framework
+    /// Offers all free resources, in one offer for each agent. Does nothing while the framework
     /// suppresses offers.
     pub fn offer(&mut self) {
         if self.suppressed {
@@ -201,7 +200,7 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
         }
     }
 
-    /// Asks the framework to leave an agent that will be away from `after` on, for good.
+    /// Sends an inverse offer for an agent that becomes permanently unavailable after `after`.
     pub fn ask_to_leave(&mut self, name: &str, after: Duration) {
         let agent: AgentId = parse(name);
         assert!(self.agents.contains_key(&agent), "agent {agent} not found");
@@ -219,27 +218,28 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
         }]));
     }
 
-    /// What the framework said when it was asked to leave this agent: whether it will.
+    /// The framework's response to the inverse offer for this agent: whether it will vacate the
+    /// agent.
     pub fn is_leaving(&self, name: &str) -> Option<bool> {
         self.leaving.get(&parse::<AgentId>(name)).copied()
     }
 
-    /// What the framework would use in the role of the harness, as it said last.
+    /// The framework's latest demand in the role of the harness.
     pub fn demand(&self) -> Option<&Demand> {
         self.demands.get(&self.role)
     }
 
-    /// The tasks that the framework says to wait in the role of the harness.
+    /// The pending tasks that the framework stated in the role of the harness.
     pub fn pending(&self) -> Option<&[Pending]> {
         self.pending.get(&self.role).map(Vec::as_slice)
     }
 
-    /// What the framework wants to be offered, as it said last.
+    /// The framework's latest requirements for offers.
     pub fn wants(&self) -> &OfferRequirements {
         &self.wants
     }
 
-    /// Takes back every outstanding offer.
+    /// Rescinds every outstanding offer.
     pub fn rescind(&mut self) {
         for (offer, (agent, resources)) in self.offers.take_all() {
             self.give_back(&agent, &resources);
@@ -267,7 +267,7 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
         self.ended(task, TaskState::TaskKilled, None, None);
     }
 
-    /// The agent is gone, with its tasks.
+    /// Removes the agent and its tasks.
     pub fn agent_lost(&mut self, name: &str) {
         let agent: AgentId = parse(name);
         assert!(
@@ -327,7 +327,7 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
         self.deliver(Event::Update(update));
     }
 
-    /// Hands any event to the framework and performs its calls.
+    /// Delivers any event to the framework and performs its calls.
     pub fn deliver(&mut self, event: Event) {
         self.events.push_back(event);
         while let Some(event) = self.events.pop_front() {
@@ -336,7 +336,7 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
         }
     }
 
-    /// Performs calls that the framework made by itself, on a timer for example.
+    /// Performs calls that the framework made on its own, for example on a timer.
     pub fn perform(&mut self, calls: Vec<Call>) {
         for call in calls {
             assert!(
@@ -489,12 +489,13 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
         }
     }
 
-    /// The calls made since the last look, in order.
+    /// Takes the calls made since they were last taken, in order.
     pub fn calls(&mut self) -> Vec<Call> {
         std::mem::take(&mut self.calls)
     }
 
-    /// The ids of the tasks launched since the last look at the calls, in order.
+    /// Takes the calls made since they were last taken, and returns the ids of the tasks that they
+    /// launched, in order.
     pub fn launched(&mut self) -> Vec<String> {
         let calls = self.calls().into_iter();
         calls
@@ -540,18 +541,18 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
         self.offers.len()
     }
 
-    /// Whether the framework wants no offers.
+    /// Whether the framework has suppressed offers.
     pub fn is_suppressed(&self) -> bool {
         self.suppressed
     }
 
-    /// Whether the framework is gone for good.
+    /// Whether the framework was torn down.
     pub fn is_torn_down(&self) -> bool {
         self.torn_down
     }
 }
 
-/// The same without the innermost reservation of each.
+/// The resources without the innermost reservation of each.
 fn unreserved(resources: &Resources) -> Resources {
     resources.relotted(|lot| {
         lot.with(|info| {

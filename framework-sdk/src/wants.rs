@@ -1,4 +1,4 @@
-//! What a framework wants to be offered: where, how much at least, and how much in all.
+//! A framework's requirements for offers: the agents, the minimum size and the total amount.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +18,8 @@ pub struct OfferRequirements {
     pub min_allocatable: BTreeMap<Role, Vec<BTreeMap<Name, Fixed>>>,
 }
 
-/// Which agents: those that meet every constraint of at least one group. There must be a group,
-/// and none may be empty.
+/// Selects the agents that meet every constraint of at least one group. There must be a group, and
+/// no group may be empty.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Constraints {
     /// The alternatives, such as one for each kind of task.
@@ -29,40 +29,40 @@ pub struct Constraints {
 /// One condition on an agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Constraint {
-    /// What to look at.
+    /// The property of the agent to test.
     pub selector: Selector,
-    /// What must hold of it.
+    /// The condition that the property must meet.
     pub predicate: Predicate,
 }
 
-/// What a constraint looks at.
+/// The property of an agent that a constraint tests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Selector {
     /// The attribute of this name.
     Attribute(String),
     /// The host name.
     Hostname,
-    /// The region the agent says it is in.
+    /// The region that the agent declares.
     Region,
-    /// The zone the agent says it is in.
+    /// The zone that the agent declares.
     Zone,
 }
 
-/// What must hold. An attribute that is no text meets all but the first two, so that the
-/// framework looks for itself.
+/// The condition of a constraint. An attribute that is not text meets all but the first two, so
+/// that the framework can evaluate it itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Predicate {
-    /// It is there.
+    /// The property exists.
     Exists,
-    /// It is not there.
+    /// The property does not exist.
     NotExists,
-    /// It is there and this text.
+    /// The property exists and equals this text.
     Equals(String),
-    /// It is absent, or another text.
+    /// The property is absent, or is a different text.
     NotEquals(String),
-    /// It is there and the whole of it matches this regular expression.
+    /// The property exists, and its whole value matches this regular expression.
     Matches(String),
-    /// It is absent, or the whole of it does not match.
+    /// The property is absent, or its whole value does not match.
     NotMatches(String),
 }
 
@@ -76,36 +76,36 @@ impl Constraint {
     }
 }
 
-/// What a framework would use at once in one role; see [`crate::Call::Demand`].
+/// The resources that a framework would use immediately in one role. See [`crate::Call::Demand`].
 ///
-/// It is offered agents where a bundle fits, as many bundles of each as fit, until `count` were
-/// offered, and nothing else. Bundles that it declines do not come back by themselves: whoever
-/// still wants them says so again. A demand ends with the connection.
+/// The framework is offered only agents where a bundle fits, with as many bundles as fit on each,
+/// until `count` bundles were offered. Declined bundles are not offered again automatically: state
+/// the demand again if you still need them. A demand ends with the connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Demand {
-    /// The smallest useful bundle: plain amounts; of `ports` only how many there are counts.
+    /// The smallest useful bundle, in plain amounts. For `ports`, only the number of ports matters.
     pub bundle: Resources,
-    /// How many bundles; 0: no offers until another demand is stated.
+    /// The number of bundles. 0 means no offers until another demand is stated.
     pub count: u32,
-    /// When no agent has room for one, and others have more than this framework, keep what comes
-    /// free on agents until one fits. Bounded in time and by what the operator allows.
+    /// If no agent has room for a bundle and other frameworks have a larger share, holds resources
+    /// that become free on agents until one fits. Limited in time and by the operator's settings.
     pub hole: bool,
 }
 
 /// Tasks of one size that a framework would start now, if it could; see [`crate::Call::Pending`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pending {
-    /// What one of them needs: plain amounts; of `ports` only how many there are counts.
+    /// The resources of one task, in plain amounts. For `ports`, only the number of ports matters.
     pub task: Resources,
-    /// How many.
+    /// The number of tasks.
     pub count: u32,
 }
 
-/// What a framework can deal with beside the usual; without it, such resources are left out of
+/// An optional capability of a framework. Without it, the corresponding resources are left out of
 /// its offers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Capability {
-    /// Resources that may be taken away at any time.
+    /// Resources that may be revoked at any time.
     Revocable,
     /// Volumes that several tasks use at once.
     Shared,

@@ -1,9 +1,9 @@
-//! Warnings that are for whoever writes the framework.
+//! Warnings for the framework's author.
 
 use tracing::subscriber::NoSubscriber;
 
-/// Warns through `tracing`; on standard error when the program has no subscriber, because a first
-/// framework has none and is the one that makes these mistakes.
+/// Warns through `tracing`, or on standard error if the program has no subscriber. A beginner's
+/// framework has none, and is the most likely to make these mistakes.
 pub(crate) fn tell(warning: &str) {
     if tracing::dispatcher::get_default(|to| to.is::<NoSubscriber>()) {
         #[expect(clippy::print_stderr, reason = "there is nobody else to tell")]

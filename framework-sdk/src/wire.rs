@@ -1,7 +1,7 @@
-//! Between the typed [`crate::api`] and Mesos' wire messages.
+//! Converts between the typed [`crate::api`] and Mesos' wire messages.
 //!
-//! Everything a master sends is checked here once; what is malformed becomes a sentence. What a
-//! refused event means for the session is left to [`crate::session`].
+//! Everything that a master sends is validated here once, and malformed input becomes an error
+//! message. [`crate::session`] decides what a rejected event means for the session.
 
 pub(crate) mod executors;
 pub(crate) mod wants;
@@ -18,7 +18,7 @@ use crate::api::{Call, Command, Offer, Task, Update, Uri};
 /// The length of an update's uuid, as Mesos demands of acknowledgements.
 const UUID_LEN: usize = 16;
 
-/// Writes a call for the wire. `None` for a call that is no message by itself.
+/// Converts a call to its wire message.
 pub(crate) fn call(framework: &FrameworkId, call: &Call) -> scheduler::Call {
     use scheduler::call::Type;
     let mut wire = scheduler::Call {
@@ -76,7 +76,7 @@ pub(crate) fn call(framework: &FrameworkId, call: &Call) -> scheduler::Call {
             }));
             Type::Request
         }
-        // The session adds who the framework is.
+        // The session adds the `FrameworkInfo`.
         Call::Update { wants, .. } => {
             wire.update_framework = Some(Box::new(scheduler::call::UpdateFramework {
                 offer_constraints: wants::constraints(wants),
@@ -166,7 +166,7 @@ pub(crate) fn call(framework: &FrameworkId, call: &Call) -> scheduler::Call {
     wire
 }
 
-/// How a call is named on the wire and to people.
+/// The name of a call on the wire and in messages to users.
 pub(crate) fn call_name(call: &Call) -> &'static str {
     match call {
         Call::Accept { .. } | Call::Operate { .. } => "ACCEPT",
@@ -200,7 +200,7 @@ fn kill_policy(grace: std::time::Duration) -> mesos::KillPolicy {
     }
 }
 
-/// Writes a task that is to run on `agent` for the wire.
+/// Converts a task that is to run on `agent` to its wire message.
 pub(crate) fn task(agent: &AgentId, task: &Task) -> mesos::TaskInfo {
     let (executor, data) = match &task.command {
         Command::InExecutor { executor, data } => {
@@ -238,7 +238,7 @@ pub(super) fn uri(uri: &Uri) -> mesos::command_info::Uri {
     mesos::command_info::Uri {
         value: uri.value.clone(),
         executable: Some(uri.executable),
-        // Said always: the wire's default is to unpack.
+        // Always set, because the default on the wire is to unpack.
         extract: Some(uri.extract),
         cache: Some(uri.cache),
         output_file: uri.output_file.clone(),
@@ -272,10 +272,10 @@ impl MalformedEvent {
     }
 }
 
-/// Reads an offer made to `framework` in one of `roles`.
+/// Parses an offer made to `framework` in one of `roles`.
 ///
 /// # Errors
-/// A sentence about what is wrong with it.
+/// A message that describes the defect.
 pub(crate) fn offer(
     framework: &FrameworkId,
     roles: &[Role],
@@ -332,7 +332,7 @@ fn agent_url(wire: &mesos::Offer) -> Option<String> {
     let host = address.hostname.as_deref().or(address.ip.as_deref())?;
     let port = u16::try_from(address.port).ok()?;
     let scheme = &url.scheme;
-    // In one piece: an event may bring thousands.
+    // A single allocation, because an event may carry thousands of offers.
     let mut text = String::with_capacity(scheme.len() + host.len() + "://[]:65535".len());
     let written = if host.contains(':') && !host.starts_with('[') {
         write!(text, "{scheme}://[{host}]:{port}")
@@ -350,10 +350,10 @@ pub(crate) fn addresses(wire: &mesos::TaskStatus) -> Vec<IpAddr> {
     addresses.collect()
 }
 
-/// Reads a status update.
+/// Parses a status update.
 ///
 /// # Errors
-/// A sentence about what is wrong with it.
+/// A message that describes the defect.
 pub(crate) fn update(wire: mesos::TaskStatus) -> Result<Update, MalformedEvent> {
     let task =
         TaskId::try_from(&wire.task_id).map_err(|e| MalformedEvent::UpdateId(e.to_string()))?;

@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-/// The capabilities of Linux by their numbers.
+/// The Linux capabilities, indexed by number.
 const CAPABILITIES: [&str; 41] = [
     "CHOWN",
     "DAC_OVERRIDE",
@@ -52,8 +52,8 @@ const CAPABILITIES: [&str; 41] = [
 pub struct Capabilities(u64);
 
 impl Capabilities {
-    /// What programs in containers need: to change owners and users, to bind low ports, to
-    /// signal, to chroot. Docker's default without raw sockets and device nodes.
+    /// The capabilities that programs in containers need: to change owners and users, bind low
+    /// ports, signal and chroot. This is Docker's default without raw sockets and device nodes.
     pub const DEFAULT: Self = Self(
         1 | 1 << 1
             | 1 << 3
@@ -71,19 +71,19 @@ impl Capabilities {
     /// Raw sockets, which most `ping` programs need.
     pub const NET_RAW: Self = Self(1 << 13);
 
-    /// Both sets together.
+    /// The union of both sets.
     #[must_use]
     pub const fn with(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    /// One bit for each, by Linux' numbers.
+    /// The set as a bit mask, by Linux' capability numbers.
     pub const fn bits(self) -> u64 {
         self.0
     }
 }
 
-/// Why a text names no capabilities.
+/// An unknown capability name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "capability {0:?} is unknown; write `default`, `all`, `none` or names such as NET_RAW,MKNOD"
@@ -93,7 +93,7 @@ pub struct CapabilitiesError(String);
 impl FromStr for Capabilities {
     type Err = CapabilitiesError;
 
-    /// Reads `default`, `all`, `none` or a list of names, `default,NET_RAW` among them.
+    /// Parses `default`, `all`, `none` or a list of names, such as `default,NET_RAW`.
     fn from_str(text: &str) -> Result<Self, CapabilitiesError> {
         let mut bits = 0;
         for word in text.split(',').map(str::trim) {
@@ -114,7 +114,7 @@ impl FromStr for Capabilities {
     }
 }
 
-/// The names in a set, for people.
+/// The names in a set, for display.
 pub fn capability_names(bits: u64) -> String {
     let names: Vec<&str> = CAPABILITIES
         .iter()

@@ -1,4 +1,4 @@
-//! The clocks of this crate: tokens run out, and the image unused for longest goes first.
+//! The clocks of this crate, for token expiry and for evicting the least recently used image.
 
 use std::time::{Instant, SystemTime};
 
@@ -7,7 +7,7 @@ pub(crate) fn now() -> Instant {
     Instant::now()
 }
 
-/// By the calendar, which outlasts this process.
+/// Wall-clock time, which stays meaningful across restarts.
 #[expect(clippy::disallowed_methods, reason = "the one place that reads it")]
 pub(crate) fn date() -> SystemTime {
     SystemTime::now()

@@ -1,19 +1,19 @@
-//! Why an image cannot be had, each as a sentence with the way on.
+//! Pull errors. Each message names the cause and the fix.
 
 use std::time::Duration;
 
-/// Why an image was not brought.
+/// The reason why an image could not be pulled.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PullError {
     /// The registry has no such image, or hides it from us.
     #[error("{registry} has no image {image}{}; check the name, and whether it is private", among(.tags))]
     Unknown {
-        /// Its name.
+        /// The image's name.
         image: String,
-        /// Who was asked.
+        /// The registry that was asked.
         registry: String,
-        /// Tags that there are, when the registry tells.
+        /// The existing tags, if the registry lists them.
         tags: Vec<String>,
     },
     /// Credentials are missing or wrong.
@@ -22,73 +22,73 @@ pub enum PullError {
          agent's Docker configuration"
     )]
     Refused {
-        /// Its name.
+        /// The image's name.
         image: String,
-        /// Who was asked.
+        /// The registry that was asked.
         registry: String,
-        /// What it said.
+        /// The registry's response.
         why: String,
     },
-    /// Nobody answers, or answers what no registry does.
+    /// The registry does not respond, or its response is invalid.
     #[error("cannot pull {image} from {registry}: {why}")]
     Unreachable {
-        /// Its name.
+        /// The image's name.
         image: String,
-        /// Who was asked.
+        /// The registry that was asked.
         registry: String,
-        /// What came of it.
+        /// The cause.
         why: String,
     },
-    /// Asked to wait for longer than anybody waits.
+    /// The registry's rate limit requires too long a wait.
     #[error(
         "{registry} requires a wait of {} s before it serves {image}; log in for a higher rate \
          limit, or configure a mirror",
         wait.as_secs()
     )]
     TooMany {
-        /// Its name.
+        /// The image's name.
         image: String,
-        /// Who was asked.
+        /// The registry that was asked.
         registry: String,
-        /// How long.
+        /// The required wait.
         wait: Duration,
     },
-    /// No entry of its index fits this machine.
+    /// The image's index has no entry for this machine's platform.
     #[error(
         "{image} is available for {there}, but this machine is {ours}; use an image built for \
          this platform"
     )]
     Platform {
-        /// Its name.
+        /// The image's name.
         image: String,
-        /// What there is, separated by commas.
+        /// The available platforms, separated by commas.
         there: String,
-        /// `linux/amd64`.
+        /// This machine's platform, such as `linux/amd64`.
         ours: String,
     },
-    /// What came is not what was asked for.
+    /// The downloaded data is not what was requested.
     #[error(
         "{image} is corrupt or was modified: {why}; pull it again, or contact the registry's \
          operator"
     )]
     Damaged {
-        /// Its name.
+        /// The image's name.
         image: String,
-        /// What does not agree.
+        /// The mismatch.
         why: String,
     },
-    /// It cannot be kept or unpacked here.
+    /// The image cannot be stored or unpacked on this machine.
     #[error("{image} cannot be unpacked on this agent: {why}")]
     Local {
-        /// Its name.
+        /// The image's name.
         image: String,
-        /// What is in the way.
+        /// The cause.
         why: String,
     },
 }
 
 impl PullError {
-    /// Whether the same may work later.
+    /// Whether a retry may succeed.
     pub fn is_temporary(&self) -> bool {
         matches!(self, Self::Unreachable { .. } | Self::TooMany { .. })
     }

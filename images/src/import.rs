@@ -18,7 +18,7 @@ use crate::squashfs::{Extraction, SquashfsError, too_large};
 use crate::store::{Image, Store};
 use crate::{SifError, clock, sif};
 
-/// Each transferred copy of a file adds a hash, so they are forgotten at this number.
+/// Each transferred copy of a file adds a hash, so the cache is cleared at this size.
 const HASHES_MAX: usize = 1024;
 
 /// A file that changed more recently could change again without a new timestamp.
@@ -64,7 +64,7 @@ pub struct Importer {
 }
 
 impl Importer {
-    /// One that rejects images beyond `limits`.
+    /// An importer that rejects images beyond `limits`.
     pub fn new(store: Arc<Store>, limits: Limits) -> Self {
         Self {
             store,
@@ -89,7 +89,7 @@ impl Importer {
         let (file, (partition, hash)) = hashed.await??;
         let turn = self.turns.take(&hash).await;
         let (this, name) = (self.clone(), format!("sif:{name}"));
-        // It continues for the other tasks if this one is killed.
+        // The import continues for the other tasks if this one is killed.
         let kept = spawn_blocking(move || {
             let _turn = turn;
             this.keep((&file, partition), &hash, &name)

@@ -1,9 +1,9 @@
-//! One layer of an image, put onto those below it.
+//! Applies one layer of an image onto those below it.
 //!
-//! A thread of its own mounts the layers below with an empty folder on top, makes that its root and
-//! unpacks there. So every path of the archive, through whatever links, ends inside of the image, and
-//! what the archive deletes or changes below is noted by the kernel in the folder on top, in the form
-//! that the kernel itself reads when the image runs.
+//! A dedicated thread mounts the lower layers as an overlay with an empty upper directory, makes
+//! that its root and unpacks there. Every path in the archive therefore resolves inside the image,
+//! whatever links it traverses. The kernel records deletions and changes of lower files in the
+//! upper directory, in the form that it reads when the image runs.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -23,12 +23,12 @@ use tar::EntryType;
 
 use crate::packing::{Packing, unpacked};
 
-/// The most that one layer may hold.
+/// The size limits of one layer.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Bytes, unpacked.
+    /// The unpacked size in bytes.
     pub bytes: u64,
-    /// Files, folders and links.
+    /// The number of files, directories and links.
     pub entries: u64,
 }
 
@@ -41,22 +41,21 @@ impl Default for Limits {
     }
 }
 
-/// Who unpacks.
+/// The privileges with which a layer is unpacked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rights {
     /// Root.
     Root,
-    /// Root of a user namespace, to whom every file belongs: there are no other users, and no
-    /// devices.
+    /// Root of a user namespace, who owns every file. There are no other users, and no devices.
     User,
 }
 
-/// What a layer holds.
+/// The result of unpacking a layer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Applied {
-    /// `sha256:…` of the archive as it was before it was compressed.
+    /// The `sha256:…` digest of the uncompressed archive.
     pub diff_id: String,
-    /// Bytes of its files.
+    /// The total size of its files in bytes.
     pub bytes: u64,
 }
 
@@ -103,18 +102,19 @@ pub enum LayerError {
     },
 }
 
-/// Two empty blocks are the end of an archive; and what its last file lacks of a block.
+/// The padding for a truncated archive: two empty end blocks, plus the rest of the last file's
+/// block.
 const END_LEN: u64 = 3 * 512;
 
-/// The kernel takes no more folders (500) and no longer list (a page) for one mount; one of them is the
-/// store's own.
+/// The kernel limits an overlay mount to 500 directories and its options to one page. The store's
+/// own layer takes one directory.
 pub const LAYERS_MAX: usize = 499;
 
-/// Unpacks `archive` into the folder `name` of `layers`, onto those in `below`, the topmost first.
-/// Blocks.
+/// Unpacks `archive` into the directory `name` of `layers`, onto the layers in `below`, topmost
+/// first. Blocks.
 ///
 /// # Errors
-/// What is wrong with the archive or this machine, as a clause; the folder is of no use then.
+/// The problem with the archive or this machine, as a clause. The directory is then unusable.
 pub fn apply(
     archive: File,
     layers: &Path,
@@ -135,7 +135,7 @@ pub fn apply(
     })
 }
 
-/// Makes the image up to this layer the root of the calling thread, for good.
+/// Permanently makes the image up to this layer the root of the calling thread.
 fn enter(layers: &Path, below: &[String], name: &str, rights: Rights) -> Result<(), LayerError> {
     let failed = |action: &'static str| move |error| LayerError::Enter { action, error };
     let nothing: Option<&str> = None;
@@ -149,7 +149,8 @@ fn enter(layers: &Path, below: &[String], name: &str, rights: Rights) -> Result<
         nothing,
     )
     .map_err(failed("making the mounts private"))?;
-    // Relative names, because the kernel cuts long lists. After CLONE_FS this is the thread's own.
+    // Use relative names, because the kernel truncates long option lists. After CLONE_FS, the
+    // working directory is per thread.
     nix::unistd::chdir(layers).map_err(failed("entering the layer directory"))?;
     let root = if below.is_empty() {
         name.to_owned()
@@ -176,11 +177,11 @@ fn enter(layers: &Path, below: &[String], name: &str, rights: Rights) -> Result<
 }
 
 impl Rights {
-    /// What a mount of layers needs beside their names.
+    /// The overlay mount options that are needed in addition to the layers' names.
     pub const fn overlay_options(self) -> &'static str {
         match self {
             Self::Root => "",
-            // Else the kernel's notes about deleted files are root's alone to write.
+            // Otherwise only root can write the extended attributes that mark deleted files.
             Self::User => ",userxattr",
         }
     }
@@ -191,13 +192,13 @@ struct Unpacker {
     rights: Rights,
     bytes: u64,
     n_entries: u64,
-    /// What this layer itself made: its deletions are of what lies below.
+    /// The paths that this layer created. Its whiteouts apply only to lower layers.
     own: BTreeSet<PathBuf>,
-    /// Times of folders, which change while something is put into them.
+    /// Directory times, which are set last because adding entries changes them.
     folders: Vec<(PathBuf, u64)>,
 }
 
-/// Counts and hashes what is read.
+/// A reader that hashes its data.
 struct Hashed<R> {
     source: R,
     hash: Context,
@@ -230,7 +231,8 @@ impl Unpacker {
             source: unpacked(archive, packing),
             hash: Context::new(&SHA256),
         };
-        // Some tools leave out the end of an archive and the rest of its last block (umoci's insert).
+        // Some tools omit an archive's end marker and the padding of its last block (umoci's
+        // insert).
         let mut tar = tar::Archive::new((&mut stream).chain(io::repeat(0).take(END_LEN)));
         for entry in tar.entries().map_err(damaged)? {
             let mut entry = entry.map_err(damaged)?;
@@ -248,10 +250,10 @@ impl Unpacker {
                 .map_err(|error| LayerError::Entry { path, error })?;
         }
         for (path, seconds) in std::mem::take(&mut self.folders).iter().rev() {
-            // A folder may have been deleted by a later entry.
+            // A later entry may have deleted the directory.
             let _ = set_time(path, *seconds);
         }
-        // What stands behind the end of the archive counts for its hash.
+        // Data after the end of the archive is part of its hash.
         io::copy(&mut stream, &mut io::sink()).map_err(damaged)?;
         let hash = stream.hash.finish();
         let hex: String = hash
@@ -272,7 +274,7 @@ impl Unpacker {
             return match hidden {
                 b".wh..opq" => self.hide_below(folder),
                 b"" => Err(io::Error::other("it is a whiteout without a name")),
-                // Notes of a file system that nobody uses any more.
+                // Metadata of an obsolete file system.
                 [b'.', b'w', b'h', b'.', ..] => Ok(()),
                 name => self.hide(&folder.join(OsStr::from_bytes(name))),
             };
@@ -285,7 +287,7 @@ impl Unpacker {
             EntryType::Char | EntryType::Block
         );
         if is_device && self.rights == Rights::User {
-            // What a container needs of them it finds in its own `/dev`.
+            // A container gets the devices that it needs in its own `/dev`.
             return Ok(());
         }
         self.make(path, entry)?;
@@ -293,7 +295,7 @@ impl Unpacker {
         self.dress(path, entry)
     }
 
-    /// Makes the entry itself, in place of whatever is there.
+    /// Creates the entry, replacing any existing file.
     fn make(&mut self, path: &Path, entry: &mut tar::Entry<'_, impl Read>) -> io::Result<()> {
         let kind = entry.header().entry_type();
         let is_folder = fs::symlink_metadata(path).is_ok_and(|there| there.is_dir());
@@ -363,7 +365,8 @@ impl Unpacker {
         }
     }
 
-    /// Owner, permissions, attributes and time, in this order: a new owner takes powers away.
+    /// Sets owner, permissions, attributes and time, in this order, because a change of owner
+    /// clears setuid bits and capabilities.
     fn dress(&mut self, path: &Path, entry: &mut tar::Entry<'_, impl Read>) -> io::Result<()> {
         let header = entry.header();
         let kind = header.entry_type();
@@ -385,7 +388,7 @@ impl Unpacker {
                 .key()
                 .ok()
                 .and_then(|key| key.strip_prefix("SCHILY.xattr."));
-            // Those of overlayfs would steer the mount of the image.
+            // Overlayfs attributes are skipped, because they would control the image's mount.
             let wanted = name.filter(|name| *name == "security.capability" || is_of_user(name));
             let Some(name) = wanted else {
                 continue;
@@ -402,7 +405,7 @@ impl Unpacker {
         set_time(path, seconds)
     }
 
-    /// Deletes what lies below this layer at `path`.
+    /// Deletes the lower layers' contents at `path`.
     fn hide(&self, path: &Path) -> io::Result<()> {
         if self.own.contains(path) {
             self.hide_below(path)
@@ -411,7 +414,7 @@ impl Unpacker {
         }
     }
 
-    /// Deletes what lies below this layer in a folder.
+    /// Deletes the lower layers' contents of a directory.
     fn hide_below(&self, folder: &Path) -> io::Result<()> {
         let entries = match fs::read_dir(folder) {
             Ok(entries) => entries,
@@ -426,7 +429,7 @@ impl Unpacker {
     }
 }
 
-/// An id of an entry; a field that was left blank is 0, as for other readers.
+/// An entry's uid or gid. A blank field is 0, as for other tar readers.
 fn number(field: &[u8], read: io::Result<u64>) -> io::Result<u32> {
     if field.iter().all(|byte| matches!(byte, 0 | b' ')) {
         return Ok(0);
@@ -438,7 +441,7 @@ fn is_of_user(name: &str) -> bool {
     name.starts_with("user.") && !name.starts_with("user.overlay.")
 }
 
-/// Looks at the first bytes, and goes back to them.
+/// Detects the compression from the first bytes, and rewinds.
 fn packing_of(archive: &mut File) -> io::Result<Packing> {
     use std::io::Seek;
     let mut head = Vec::new();
@@ -447,7 +450,7 @@ fn packing_of(archive: &mut File) -> io::Result<Packing> {
     Ok(Packing::of(&head))
 }
 
-/// Where an entry goes in the image.
+/// The absolute path of an entry in the image.
 fn place(path: &Path) -> Result<PathBuf, LayerError> {
     let mut place = PathBuf::from("/");
     for part in path.components() {

@@ -1,21 +1,23 @@
-//! Container images: brought from registries, unpacked once for all tasks, mounted under containers.
+//! Container images: pulled from registries, unpacked once for all tasks, and mounted as
+//! containers' roots.
 //!
-//! - [`name`]: what people call an image.
-//! - [`registry`]: how registries speak; [`login`]: who we are there; [`errors`]: what goes wrong.
+//! - [`name`]: image references.
+//! - [`registry`]: the registry protocol. [`login`]: credentials. [`errors`]: pull errors.
 //! - [`pull`]: one image, from its name to unpacked layers.
-//! - [`layer`]: one layer, put onto those below it; [`unpacker`]: by whom; [`packing`]: compressed
-//!   archives.
-//! - [`store`]: what this machine has, and how long it is kept; `places`: a layer of its own.
-//! - [`import`]: an image file, cached as one layer; `sif`: its format; [`squashfs`]: unpacking it.
+//! - [`layer`]: applies one layer onto those below it. [`unpacker`]: the process that does so.
+//!   [`packing`]: compressed archives.
+//! - [`store`]: the images on this machine and their retention. `places`: the layer of mount
+//!   points.
+//! - [`import`]: an image file, cached as one layer. `sif`: its format. [`squashfs`]: unpacking it.
 //! - [`apptainer`]: how a program starts in such a file or in an unpacked directory.
-//! - [`made`]: an image of what is on this machine, for trying things out.
-//! - [`tags`]: what a tag means now.
-//! - [`process`]: what an image says of the program that runs in it.
-//! - [`run_options`]: the options of `docker run`; [`capabilities`]: their names.
-//! - [`remove`]: deleting folders whatever their permissions.
+//! - [`made`]: builds an image from local files, for trying things out.
+//! - [`tags`]: resolves a tag to its current digest.
+//! - [`process`]: an image's process configuration.
+//! - [`run_options`]: the options of `docker run`. [`capabilities`]: their names.
+//! - [`remove`]: deletes directories regardless of their permissions.
 //!
-//! Bytes come through a function that the agent gives ([`web::Web`]), so that proxies and
-//! authorities are the same for everything that it fetches.
+//! HTTP goes through a function that the agent provides ([`web::Web`]), so all of its downloads use
+//! the same proxies and certificate authorities.
 
 pub mod apptainer;
 pub mod capabilities;

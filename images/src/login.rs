@@ -1,4 +1,4 @@
-//! Who we are at a registry, as Docker's `config.json` says it.
+//! Registry credentials from Docker's `config.json`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,12 +12,12 @@ use serde::Deserialize;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-/// Docker Hub's credentials stand under its first address.
+/// Docker Hub's credentials are stored under its original address.
 const DOCKER_HUB_KEY: &str = "https://index.docker.io/v1/";
 /// A credential helper is a program that answers from memory or a keyring.
 const HELPER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How we show who we are.
+/// Credentials for a registry.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Login {
     /// User and password.
@@ -27,7 +27,7 @@ pub enum Login {
         /// The password.
         password: String,
     },
-    /// A token that buys others from the registry's token server.
+    /// A refresh token, which the registry's token server exchanges for access tokens.
     Identity(String),
 }
 
@@ -84,7 +84,7 @@ pub enum RegistryLoginError {
     },
 }
 
-/// Docker's `config.json`, or what its `auths` held in the older `.dockercfg`.
+/// Docker's `config.json`, or the older `.dockercfg`, which held only the contents of `auths`.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct DockerConfig {
@@ -110,10 +110,10 @@ struct Helped {
 }
 
 impl DockerConfig {
-    /// Reads either form.
+    /// Parses either format.
     ///
     /// # Errors
-    /// What is wrong with the text.
+    /// The text is not valid.
     pub fn parse(text: &str) -> Result<Self, serde_json::Error> {
         let config: Self = serde_json::from_str(text)?;
         let is_old = config.auths.is_empty()
@@ -156,10 +156,10 @@ impl DockerConfig {
         crate::pull::digest_of(text.as_bytes())
     }
 
-    /// The credentials for a registry, from its helper, the common one, or the file itself.
+    /// The credentials for a registry, from its own helper, the default helper, or the file itself.
     ///
     /// # Errors
-    /// A helper that cannot be asked; without credentials there is none.
+    /// A helper cannot be run. Missing credentials are not an error.
     pub async fn login(&self, registry: &str) -> Result<Option<Login>, RegistryLoginError> {
         let keys = |map: &BTreeMap<String, String>| find(map, registry).cloned();
         if let Some(helper) = keys(&self.cred_helpers).or_else(|| self.creds_store.clone()) {
@@ -204,7 +204,7 @@ fn key_of(registry: &str) -> &str {
     }
 }
 
-/// Keys come with and without scheme and path.
+/// Finds a registry's entry. Keys may include a scheme and a path.
 fn find<'a, T>(map: &'a BTreeMap<String, T>, registry: &str) -> Option<&'a T> {
     let bare = |key: &str| {
         let key = key.split_once("://").map_or(key, |(_, rest)| rest);
@@ -256,15 +256,15 @@ async fn ask(helper: &str, server: &str) -> Result<Option<Login>, RegistryLoginE
     }))
 }
 
-/// Where credentials come from.
+/// The source of credentials.
 #[derive(Debug, Clone, Default)]
 pub enum Logins {
-    /// Nobody gave any.
+    /// No credentials.
     #[default]
     None,
-    /// Docker's configuration, read anew for each image, because people log in meanwhile.
+    /// Docker's configuration file, read again for each image because users may log in at any time.
     File(PathBuf),
-    /// These.
+    /// A fixed configuration.
     Given(DockerConfig),
 }
 
@@ -272,7 +272,7 @@ impl Logins {
     /// The credentials for a registry.
     ///
     /// # Errors
-    /// A sentence when the file or a helper cannot be used.
+    /// The file or a helper cannot be used.
     pub async fn of(&self, registry: &str) -> Result<Option<Login>, RegistryLoginError> {
         match self {
             Self::None => Ok(None),

@@ -1,5 +1,5 @@
-//! A small image of what is on this machine, and a registry that serves it: for trying things out
-//! where no registry can be reached.
+//! Builds a small image from local files, and serves it as a registry. For trying things out where
+//! no registry is reachable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -23,7 +23,7 @@ use crate::pull::ours;
 
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 
-/// An image in the making: one layer.
+/// Builds an image with a single layer.
 pub struct Builder {
     archive: tar::Builder<Vec<u8>>,
     there: BTreeSet<PathBuf>,
@@ -49,16 +49,16 @@ impl Default for Builder {
 /// An image, ready to be served.
 #[derive(Debug, Clone)]
 pub struct Made {
-    /// Each blob by its digest, the manifest among them.
+    /// The blobs by digest, including the manifest.
     blobs: Arc<BTreeMap<String, Bytes>>,
     manifest: String,
 }
 
 impl Builder {
-    /// Puts a file into the image.
+    /// Adds a file to the image.
     ///
     /// # Errors
-    /// What the archive says; its paths have limits.
+    /// The archive rejects the file, for example because of its limits on paths.
     pub fn file(&mut self, path: &str, mode: u32, bytes: &[u8]) -> io::Result<()> {
         let path = Path::new(path.trim_start_matches('/'));
         for folder in path.ancestors().skip(1).collect::<Vec<_>>().iter().rev() {
@@ -79,14 +79,14 @@ impl Builder {
         Ok(())
     }
 
-    /// Puts a program of this machine into the image under another name, and the libraries that it
-    /// needs under their own. Blocks.
+    /// Adds a local program to the image under `name`, and the libraries that it needs under their
+    /// own paths. Blocks.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// A file cannot be read.
     pub fn program(&mut self, program: &Path, name: &str) -> io::Result<()> {
         self.file(name, 0o755, &fs::read(program)?)?;
-        // Says nothing of programs that need none.
+        // `ldd` lists nothing for static programs.
         let Ok(listed) = Command::new("ldd").arg(program).output() else {
             return Ok(());
         };
@@ -99,10 +99,10 @@ impl Builder {
         Ok(())
     }
 
-    /// The image, whose program is `process`.
+    /// Finishes the image, with `process` as its program.
     ///
     /// # Errors
-    /// What the archive says.
+    /// The archive cannot be written.
     pub fn finish(self, process: &Process) -> io::Result<Made> {
         let layer = Bytes::from(self.archive.into_inner()?);
         let env = process
@@ -151,10 +151,10 @@ fn name_of(bytes: &[u8]) -> String {
 }
 
 impl Made {
-    /// Serves the image under every name and tag, to be read alone, until the future is dropped.
+    /// Serves the image read-only under every name and tag, until the future is dropped.
     ///
     /// # Errors
-    /// The listener is of no use.
+    /// The listener fails.
     pub async fn serve(self, listener: TcpListener) -> io::Result<()> {
         let router = Router::new().fallback(answer).with_state(self);
         let incoming = Incoming::new(listener, Credentials::none());

@@ -1,11 +1,11 @@
-//! What people call an image: `nginx`, `ghcr.io/org/app:1.2`, `app@sha256:…`.
+//! Image references: `nginx`, `ghcr.io/org/app:1.2`, `app@sha256:…`.
 
 use std::fmt;
 use std::str::FromStr;
 
 use oci_spec::distribution::Reference;
 
-/// Where Docker's own registry really serves.
+/// The name of Docker's default registry, and the host that serves it.
 const DOCKER_HUB: &str = "docker.io";
 const DOCKER_HUB_HOST: &str = "registry-1.docker.io";
 
@@ -13,7 +13,7 @@ const DOCKER_HUB_HOST: &str = "registry-1.docker.io";
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Name(Reference);
 
-/// A text that names no image.
+/// An invalid image name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{given:?} is not a valid image name: {why}; write for example nginx:1.27 or \
@@ -27,7 +27,7 @@ pub struct NameError {
 impl FromStr for Name {
     type Err = NameError;
 
-    /// Reads a name as Docker does; `docker://` before it, as HTCondor has it, says nothing more.
+    /// Parses a name as Docker does. A `docker://` prefix, as HTCondor uses it, is ignored.
     fn from_str(text: &str) -> Result<Self, NameError> {
         let refuse = |why: &str| NameError {
             given: text.chars().take(300).collect(),
@@ -68,17 +68,17 @@ impl Name {
         self.0.repository()
     }
 
-    /// What it is asked for by: its digest, which decides where there is one, else its tag.
+    /// The reference to request: the digest if there is one, otherwise the tag.
     pub fn version(&self) -> &str {
         self.digest().or_else(|| self.0.tag()).unwrap_or("latest")
     }
 
-    /// The digest that it must have.
+    /// The digest that the image must have.
     pub fn digest(&self) -> Option<&str> {
         self.0.digest()
     }
 
-    /// The same image for good, whatever becomes of its tag.
+    /// The name pinned to a digest, so that it is unaffected by changes of its tag.
     #[must_use]
     pub fn pinned(&self, digest: &str) -> Self {
         Self(self.0.clone_with_digest(digest.to_owned()))

@@ -1,7 +1,7 @@
-//! Compressed streams of which one follows the other, as `pbzip2` and `pzstd` write them and `cat`
-//! makes them: together they are one file.
+//! Decompresses files of concatenated streams, as `pbzip2`, `pzstd` and `cat` produce them.
 //!
-//! The decoders of gzip, bzip2 and xz go on by themselves. That of zstd knows one stream.
+//! The gzip, bzip2 and xz decoders continue across streams by themselves. The zstd decoder handles
+//! only one.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
@@ -12,7 +12,7 @@ use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 /// How a stream is compressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Packing {
-    /// Not at all.
+    /// Uncompressed.
     Plain,
     /// `gzip`.
     Gzip,
@@ -25,7 +25,8 @@ pub enum Packing {
 }
 
 impl Packing {
-    /// By the first bytes, which say more than any name or type that comes with them.
+    /// Detects the compression from the magic bytes, which are more reliable than a name or media
+    /// type.
     pub fn of(head: &[u8]) -> Self {
         match head {
             [0x1F, 0x8B, ..] => Self::Gzip,
@@ -37,10 +38,10 @@ impl Packing {
     }
 }
 
-/// The most memory that a decoder may want for its window, in KiB (`xz -9` wants 65 MiB).
+/// The maximum window size of a decoder, in KiB (`xz -9` needs 65 MiB).
 const WINDOW_MAX_KIB: u32 = 128 * 1024;
 
-/// What a file holds when it is unpacked, all streams of it.
+/// A reader of the file's decompressed contents, across all of its streams.
 pub fn unpacked(archive: File, packing: Packing) -> Box<dyn Read> {
     let archive = BufReader::with_capacity(64 * 1024, archive);
     match packing {
@@ -56,7 +57,7 @@ pub fn unpacked(archive: File, packing: Packing) -> Box<dyn Read> {
     }
 }
 
-/// Every frame of a zstd file; those that hold no data are passed over.
+/// Reads every frame of a zstd file, ignoring skippable frames.
 struct Zstd<R> {
     source: R,
     decoder: FrameDecoder,
@@ -64,7 +65,7 @@ struct Zstd<R> {
 }
 
 impl<R: BufRead> Zstd<R> {
-    /// Frames that want more than `window_max` bytes of memory are refused.
+    /// Frames that need more than `window_max` bytes of memory are rejected.
     fn new(source: R, window_max: u64) -> Self {
         let mut decoder = FrameDecoder::new();
         decoder.set_max_window_size(window_max);
@@ -75,7 +76,7 @@ impl<R: BufRead> Zstd<R> {
         }
     }
 
-    /// Begins the next frame; false when there is none.
+    /// Starts the next frame. Returns false if there is none.
     fn next_frame(&mut self) -> io::Result<bool> {
         while !self.source.fill_buf()?.is_empty() {
             match self.decoder.init(&mut self.source) {
@@ -110,7 +111,7 @@ impl<R: BufRead> Read for Zstd<R> {
                 let decoded = self.decoder.decode_blocks(&mut self.source, one);
                 decoded.map_err(io::Error::other)?;
             } else if !self.next_frame()? {
-                // Not one frame: it was cut off.
+                // A file without any frame is truncated.
                 return match self.begun {
                     true => Ok(0),
                     false => Err(io::ErrorKind::UnexpectedEof.into()),

@@ -1,19 +1,19 @@
-//! Places for what containers find of their agent's.
+//! Mount points for the files and directories that the agent provides to containers.
 
 use std::fs;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-/// The layer below those of every image: empty places for what containers find of their agent's. Made
-/// once, they need not be made in each container's own folder.
+/// The lowest layer of every image, with empty mount points for what the agent provides. It is
+/// created once, so that they need not be created in each container's own directory.
 pub(crate) const PLACES: &str = "places";
 
-/// Folders in it, and files.
+/// The directories and files in that layer.
 const FOLDERS: [&str; 5] = ["dev", "etc", "mnt/mesos/sandbox", "proc", "sys"];
 const FILES: [&str; 3] = ["etc/hosts", "etc/hostname", "etc/resolv.conf"];
 
-/// Makes that layer, unless it is there. Blocks.
+/// Creates that layer unless it exists. Blocks.
 pub(crate) fn make_places(layer: &Path) -> io::Result<()> {
     for folder in FOLDERS {
         fs::create_dir_all(layer.join(folder))?;
@@ -23,7 +23,7 @@ pub(crate) fn make_places(layer: &Path) -> io::Result<()> {
         }
     }
     for file in FILES {
-        // Containers of an earlier run may have it.
+        // Containers of an earlier run may have the file mounted.
         if !layer.join(file).exists() {
             fs::write(layer.join(file), "")?;
         }

@@ -1,10 +1,10 @@
-//! What an image says of the program that runs in it, and what a task makes of that.
+//! An image's process configuration, and how it combines with a task's command.
 
 use std::collections::BTreeMap;
 
 use oci_spec::image::ImageConfiguration;
 
-/// Where programs are looked for when nobody says (Docker's).
+/// Docker's default `PATH`.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The process that an image describes.
@@ -13,23 +13,23 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 pub struct Process {
     /// The program with its first arguments.
     pub entrypoint: Vec<String>,
-    /// Arguments, or without an entrypoint the program, for who gives none.
+    /// The default arguments, or the default command if there is no entrypoint.
     pub cmd: Vec<String>,
-    /// Variables.
+    /// Environment variables.
     pub env: BTreeMap<String, String>,
-    /// Where it starts; empty: `/`.
+    /// The working directory. Empty means `/`.
     pub working_dir: String,
     /// `user`, `uid`, `user:group`; empty: root.
     pub user: String,
-    /// What ends it kindly; empty: SIGTERM.
+    /// The signal for a graceful stop. Empty means SIGTERM.
     pub stop_signal: String,
-    /// `80/tcp`.
+    /// Exposed ports, such as `80/tcp`.
     pub ports: Vec<String>,
-    /// Folders that each task gets anew.
+    /// Directories for which each task gets a fresh volume.
     pub volumes: Vec<String>,
 }
 
-/// What a task says of its command.
+/// The command that a task specifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Asked<'a> {
     /// A line for a shell.
@@ -38,8 +38,8 @@ pub enum Asked<'a> {
     Program(&'a str, &'a [String]),
     /// Arguments for the image's own program.
     Arguments(&'a [String]),
-    /// What stands behind the image's name in `docker run`: arguments of its entrypoint, and
-    /// without one the program and its arguments.
+    /// The words after the image's name in `docker run`: arguments for the entrypoint, or without
+    /// one, the program and its arguments.
     Words(&'a [String]),
 }
 
@@ -68,7 +68,7 @@ pub enum ImageProcessError {
 }
 
 impl Process {
-    /// As the image's configuration has it.
+    /// Reads the process from the image's configuration.
     pub fn of(config: &ImageConfiguration) -> Self {
         let Some(config) = config.config() else {
             return Self::default();
@@ -116,7 +116,8 @@ impl Process {
         Ok(command)
     }
 
-    /// The variables of a task: the image's, under those that the agent and the task set.
+    /// A task's environment: the image's variables, overridden by those that the agent and the task
+    /// set.
     pub fn environment(
         &self,
         home: &str,
@@ -132,16 +133,16 @@ impl Process {
     }
 }
 
-/// A user as the image knows it.
+/// A user as defined in the image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// Its number.
+    /// The user id.
     pub uid: u32,
-    /// Its main group.
+    /// The primary group id.
     pub gid: u32,
-    /// Further groups; none when a group was named.
+    /// The supplementary groups. Empty if a group was specified.
     pub groups: Vec<u32>,
-    /// Its home.
+    /// The home directory.
     pub home: String,
 }
 

@@ -1,4 +1,4 @@
-//! One image, from its name to unpacked layers. However many tasks ask, it comes once.
+//! Pulls an image, from its name to unpacked layers. Concurrent requests share one pull.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -26,22 +26,22 @@ use crate::store::{Image, Pin, Store};
 use crate::unpacker::Unpacker;
 use crate::web::Web;
 
-/// How many blobs of one image come at a time.
+/// How many blobs of one image are downloaded concurrently.
 const AT_ONCE: usize = 3;
-/// Lists of lists are allowed, and end somewhere.
+/// The maximum nesting depth of indexes.
 const INDEXES_MAX: usize = 3;
 
 /// In [`Image::pulled_with`]: the agent's own credentials, if any, which all its tasks may use.
 const AGENT: &str = "agent";
 
-/// How far a pull is.
+/// The progress of a pull.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// What is waited for, in words.
+    /// A description of the current step.
     pub doing: String,
-    /// Bytes that came.
+    /// The bytes downloaded so far.
     pub bytes: u64,
-    /// Bytes that come in all, as far as that is known.
+    /// The total bytes to download, as far as known.
     pub total: u64,
 }
 
@@ -84,14 +84,15 @@ struct Pull {
     progress: watch::Sender<Progress>,
 }
 
-/// Images share blobs and layers: of each, one at a time is brought and unpacked.
+/// One lock per digest. Images share blobs and layers, and only one pull at a time may download or
+/// unpack each.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Turns(Arc<Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>>);
 
 impl Turns {
     fn of(&self, digest: &str) -> Arc<tokio::sync::Mutex<()>> {
         let mut turns = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        // Whoever has or awaits one holds it, too.
+        // Holders and waiters keep a reference, so only unused locks are dropped.
         turns.retain(|_, turn| Arc::strong_count(turn) > 1);
         Arc::clone(turns.entry(digest.to_owned()).or_default())
     }
@@ -101,7 +102,7 @@ impl Turns {
     }
 }
 
-/// Brings images and keeps them; cheap to clone.
+/// Pulls and stores images. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Images {
     client: Arc<Client>,
@@ -115,7 +116,7 @@ pub struct Images {
 }
 
 impl Images {
-    /// Brings them over `web` into `store`.
+    /// Pulls over `web` into `store`.
     pub fn new(web: Web, registries: Registries, store: Arc<Store>, limits: Limits) -> Self {
         Self {
             client: Arc::new(Client::new(web, registries)),
@@ -128,13 +129,13 @@ impl Images {
         }
     }
 
-    /// The same with another one who unpacks.
+    /// Uses another unpacker.
     #[must_use]
     pub fn unpacked_by(self, unpacker: Unpacker) -> Self {
         Self { unpacker, ..self }
     }
 
-    /// The same for somebody who has credentials of his own, and uses no others.
+    /// A puller that uses only these credentials.
     #[must_use]
     pub fn with_login(&self, config: DockerConfig) -> Self {
         let config = config.without_helpers();
@@ -145,12 +146,12 @@ impl Images {
         }
     }
 
-    /// What is here.
+    /// The local image store.
     pub fn store(&self) -> &Arc<Store> {
         &self.store
     }
 
-    /// How far the pull of this image is; `None`: nobody pulls it.
+    /// The progress of this image's pull, or `None` if it is not being pulled.
     pub fn progress(&self, name: &Name) -> Option<Progress> {
         let under_way = self
             .under_way
@@ -160,7 +161,7 @@ impl Images {
         Some(pull.progress.borrow().clone())
     }
 
-    /// Only those with the same credentials share a pull.
+    /// Only callers with the same credentials share a pull.
     fn key(&self, name: &Name) -> String {
         format!("{name} {}", self.credentials)
     }
@@ -170,8 +171,10 @@ impl Images {
         known.any(|known| known == AGENT || *known == self.credentials)
     }
 
-    /// The image of this name: what is here, unless `anew`, else what its registry has. An image that
-    /// came with other credentials is used only after the registry has accepted these.
+    /// Returns the cached image with this name, or pulls it if it is missing or a pull is forced.
+    ///
+    /// An image that was pulled with other credentials is used only after the registry has accepted
+    /// these.
     ///
     /// # Errors
     /// [`PullError`].
@@ -197,7 +200,7 @@ impl Images {
                     .unwrap_or_else(PoisonError::into_inner);
                 Arc::clone(under_way.entry(key.clone()).or_default())
             };
-            // Whoever came first brings it; should he go away, the next one goes on.
+            // The first caller pulls the image. If it is cancelled, the next one takes over.
             let image = pull
                 .image
                 .get_or_try_init(|| self.bring(name, &pull.progress));
@@ -222,7 +225,7 @@ impl Images {
         progress: &watch::Sender<Progress>,
     ) -> Result<Pulled, PullError> {
         let say = |doing: String| progress.send_modify(|progress| progress.doing = doing);
-        // What one brought who went away is counted again.
+        // Reset, because the bytes that a cancelled caller downloaded are counted again.
         progress.send_replace(Progress::default());
         say(format!("requesting the manifest from {}", name.registry()));
         let (digest, manifest) = self.manifest(name, &say).await?;
@@ -232,7 +235,7 @@ impl Images {
             why,
         };
         let config = manifest.config();
-        // Before the image is stored, or another task's sweep could delete it at once.
+        // Pin before the image is stored, or another task's sweep could delete it immediately.
         let pin = self.store.hold(config.digest().as_ref());
         // Any registry can put any digest into a manifest, so others must download the configuration.
         if let Some(image) = self.store.find(config.digest().as_ref())
@@ -278,7 +281,7 @@ impl Images {
         Ok(Pulled::new(kept, pin))
     }
 
-    /// The manifest for this machine, and the digest that the name stands for.
+    /// The manifest for this machine's platform, and the digest that the name resolves to.
     async fn manifest(
         &self,
         name: &Name,
@@ -349,8 +352,8 @@ impl Images {
         Ok(text)
     }
 
-    /// Every layer from the lowest on, with its size. What is here is taken; the rest comes some at a
-    /// time, and is unpacked in order.
+    /// All layers from the lowest up, with their sizes. Cached layers are reused. The others are
+    /// downloaded a few at a time and unpacked in order.
     async fn layers(
         &self,
         name: &Name,
@@ -386,13 +389,13 @@ impl Images {
             };
             let turn = self.turns.take(chain).await;
             let layer = match self.store.layer(chain) {
-                // Another image has it, too, and was first.
+                // Another image shares this layer and unpacked it first.
                 Some(layer) => layer,
                 None => self.unpack(name, archive, below, chain, diff).await?,
             };
             drop(turn);
-            // It is unpacked. Who has a turn with it now deletes it later, and the next start does
-            // otherwise; waiting here could be for somebody who waits for us.
+            // The blob is unpacked and can be deleted. If another pull holds its lock, that pull or
+            // the next start deletes it. Waiting for the lock here could deadlock.
             if let Some(blob) = blobs.get(at)
                 && let Ok(_turn) = self.turns.of(blob.digest().as_ref()).try_lock()
             {
@@ -444,7 +447,7 @@ impl Images {
         done.map_err(|why| local(name, &why))
     }
 
-    /// A blob, whole and right, as an open file. What came before a broken connection is kept.
+    /// Downloads and verifies a blob, and returns it as an open file. A broken download is resumed.
     async fn blob(
         &self,
         name: &Name,
@@ -464,7 +467,7 @@ impl Images {
             let before = part.len;
             let answer = self.client.blob(name, &digest, before, &say).await?;
             if before > 0 && answer.status() != StatusCode::PARTIAL_CONTENT {
-                // It sends all of it, or thinks that there is no more.
+                // The registry sends the whole blob, or considers the range to be past its end.
                 part.begin_anew().map_err(broken)?;
             }
             let mut body = answer.into_body();
@@ -511,7 +514,7 @@ impl Images {
     }
 }
 
-/// A blob on its way, hashed as it comes.
+/// A partially downloaded blob, hashed as it arrives.
 struct Part {
     file: File,
     hash: Context,
@@ -519,7 +522,7 @@ struct Part {
 }
 
 impl Part {
-    /// Goes on with what an earlier try left.
+    /// Opens the file, resuming from what an earlier attempt left.
     async fn open(path: &Path) -> io::Result<Self> {
         let path = path.to_owned();
         let opened = tokio::task::spawn_blocking(move || {
@@ -578,7 +581,8 @@ pub(crate) fn digest_of(text: &[u8]) -> String {
     hex(hash)
 }
 
-/// What each layer is together with those below it: the same stack is the same folder.
+/// The chain id of each layer, which covers the layers below it. Identical stacks share a
+/// directory.
 fn chains(diffs: &[String]) -> Vec<String> {
     let mut chains: Vec<String> = Vec::with_capacity(diffs.len());
     for diff in diffs {
@@ -598,7 +602,7 @@ fn local(name: &Name, why: &str) -> PullError {
     }
 }
 
-/// This machine, as lists of platforms name it.
+/// This machine's architecture and variant, as image indexes name them.
 pub(crate) fn ours() -> (&'static str, &'static str) {
     match std::env::consts::ARCH {
         "x86_64" => ("amd64", ""),
@@ -607,13 +611,13 @@ pub(crate) fn ours() -> (&'static str, &'static str) {
     }
 }
 
-/// The entry of a list that runs here.
+/// The digest of the index entry for this machine's platform.
 fn choose(name: &Name, index: &ImageIndex) -> Result<String, PullError> {
     let (architecture, variant) = ours();
     let mut there = Vec::new();
     for entry in index.manifests() {
         let Some(platform) = entry.platform() else {
-            // Lists of lists, and of one: nothing else is said.
+            // Nested and single-entry indexes name no platform.
             return Ok(entry.digest().to_string());
         };
         let (os, arch) = (
@@ -624,7 +628,7 @@ fn choose(name: &Name, index: &ImageIndex) -> Result<String, PullError> {
         if os == "linux" && arch == architecture && (own.is_empty() || own == variant) {
             return Ok(entry.digest().to_string());
         }
-        // Attestations stand beside the images that they are of.
+        // Attestations are listed beside their images, with the OS `unknown`.
         if os != "unknown" {
             there.push(format!(
                 "{os}/{arch}{}{own}",

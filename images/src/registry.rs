@@ -1,5 +1,5 @@
-//! How registries speak: the pull half of the OCI distribution API, with everything that real ones
-//! do beside it: challenges, tokens that run out, redirects, limits, mirrors.
+//! The registry client: the pull half of the OCI distribution API, plus what real registries need:
+//! challenges, expiring tokens, redirects, rate limits and mirrors.
 
 mod answers;
 
@@ -22,44 +22,47 @@ use crate::name::Name;
 use crate::web::{Body, Web};
 use answers::{Challenge, Token, retry_after, tags_in};
 
-/// What an operator says of registries.
+/// The operator's registry settings.
 #[derive(Debug, Clone, Default)]
 pub struct Registries {
-    /// Who speaks HTTP without encryption, beside those on this machine.
+    /// Registries that use plaintext HTTP, in addition to those on this machine.
     pub plain_http: Vec<String>,
-    /// Who is asked before a registry itself, in order: `host[:port]`.
+    /// The mirrors of each registry, as `host[:port]`. They are tried in order before the registry
+    /// itself.
     pub mirrors: BTreeMap<String, Vec<String>>,
-    /// Who we are.
+    /// The source of credentials.
     pub logins: Logins,
 }
 
-/// Manifests and lists of them that are understood.
+/// The supported media types of manifests and indexes.
 const MANIFESTS: &str = "application/vnd.oci.image.index.v1+json, \
     application/vnd.oci.image.manifest.v1+json, \
     application/vnd.docker.distribution.manifest.list.v2+json, \
     application/vnd.docker.distribution.manifest.v2+json";
-/// The longest manifest, configuration or answer of a token server; real ones have kilobytes.
+/// The maximum size of a manifest, configuration or token response. Real ones have kilobytes.
 pub(crate) const DOCUMENT_LEN_MAX: usize = 4 * 1024 * 1024;
-/// How often a registry that fails or asks to wait is asked again, and how long in all.
+/// The maximum number of tries, and the maximum total wait, for a registry that fails or asks the
+/// client to wait.
 const TRIES_MAX: u32 = 5;
 const WAIT_MAX: Duration = Duration::from_secs(600);
 const PAUSE: Duration = Duration::from_secs(1);
-/// Without a word a token lives so long (the specification).
+/// The specification's default token lifetime.
 const TOKEN_LIVES: Duration = Duration::from_secs(60);
-/// No answer for so long is none.
+/// A request fails after this long without data.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a mirror has for a manifest at the first try. Bounds the cost of one that drops packets.
+/// How long a mirror has to return a manifest on the first try. Bounds the cost of one that drops
+/// packets.
 const MIRROR_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a mirror that failed is tried after its registry instead of before.
 const MIRROR_DEMOTION: Duration = Duration::from_secs(60);
 
-/// Where an image is asked for.
+/// A registry or mirror from which an image is requested.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Endpoint {
     /// `https://host[:port]`.
     base: String,
-    /// Set for a mirror: whose images it has.
+    /// For a mirror, the registry that it mirrors.
     mirrors: Option<String>,
 }
 
@@ -99,7 +102,7 @@ impl Failure {
         })
     }
 
-    /// The failure that a 429 or 5xx response of `who` stands for.
+    /// The failure for a 429 or 5xx response from `who`.
     fn outage(who: &str, answer: &Response<Body>) -> Option<Self> {
         let status = answer.status();
         let is_rate_limit = status == StatusCode::TOO_MANY_REQUESTS;
@@ -113,7 +116,7 @@ impl Failure {
     }
 }
 
-/// Asks registries, and remembers the tokens that it got.
+/// A registry client that caches its tokens.
 #[derive(Debug)]
 pub(crate) struct Client {
     web: Web,
@@ -123,7 +126,7 @@ pub(crate) struct Client {
     demoted: Arc<Mutex<BTreeMap<String, Instant>>>,
 }
 
-/// Somebody who wants to know what is waited for.
+/// A callback that receives progress messages.
 pub(crate) type Listener<'a> = &'a (dyn Fn(String) + Send + Sync);
 
 impl Client {
@@ -136,7 +139,7 @@ impl Client {
         }
     }
 
-    /// A client that shows other credentials, and shares no tokens.
+    /// A client with other credentials and its own token cache.
     pub(crate) fn with_logins(&self, logins: Logins) -> Self {
         let settings = Registries {
             logins,
@@ -209,7 +212,8 @@ impl Client {
             .map_err(|why| self.unreachable(name, why))
     }
 
-    /// A blob from byte `from` on; what comes begins there or, by status 200, at its beginning.
+    /// Requests a blob from byte `from`. The response starts there or, with status 200, at the
+    /// beginning.
     pub(crate) async fn blob(
         &self,
         name: &Name,
@@ -321,7 +325,8 @@ impl Client {
             }
             let status = answer.status();
             let error = match status {
-                // What was wanted begins behind its end: whoever asked has it all, or too much.
+                // The range starts past the end: the caller already has the whole blob, or too
+                // much.
                 StatusCode::RANGE_NOT_SATISFIABLE => return Ok(answer),
                 _ if status.is_success() => return Ok(answer),
                 StatusCode::UNAUTHORIZED if !has_logged_in => {
@@ -362,7 +367,7 @@ impl Client {
         (*until > clock::now()).then(|| token.clone())
     }
 
-    /// Answers a challenge, so that the next request carries who we are.
+    /// Answers a challenge, so that the next request is authenticated.
     async fn log_in(
         &self,
         endpoint: &Endpoint,
@@ -371,7 +376,7 @@ impl Client {
     ) -> Result<(), Failure> {
         let name = query.name;
         let refused = |why: String| Failure::Final(self.refused(name, why));
-        // A mirror is another host: nobody gave us credentials for it by naming the original.
+        // A mirror is another host, so the original registry's credentials are not sent to it.
         let host = match &endpoint.mirrors {
             Some(_) => endpoint.base.split_once("://").map_or("", |(_, host)| host),
             None => name.registry(),
@@ -407,7 +412,7 @@ impl Client {
         };
         let mut value = HeaderValue::try_from(value).map_err(|error| refused(error.to_string()))?;
         value.set_sensitive(true);
-        // A token that is about to run out is none.
+        // Treat a token as expired shortly before it really is.
         let until = clock::now() + lives.min(Duration::from_secs(3600)) * 9 / 10;
         let key = (endpoint.base.clone(), name.repository().to_owned());
         let mut tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
@@ -465,7 +470,7 @@ impl Client {
         Token::read(&text).map_err(|error| refused(error.to_string()))
     }
 
-    /// Which tags there are, to help whoever named another one.
+    /// The repository's tags, for the error message about an unknown tag.
     async fn tags(&self, name: &Name) -> Vec<String> {
         let mut endpoints = self.endpoints(name).into_iter();
         let Some(own) = endpoints.find(|endpoint| endpoint.mirrors.is_none()) else {
@@ -520,7 +525,7 @@ fn basic(user: &str, password: &str) -> String {
     )
 }
 
-/// A whole answer that is a document and no layer.
+/// Reads a whole response that is a small document, not a layer.
 async fn document(answer: Response<Body>) -> Result<Bytes, String> {
     let body = Limited::new(answer.into_body(), DOCUMENT_LEN_MAX);
     let read = tokio::time::timeout(STALL_TIMEOUT, body.collect()).await;

@@ -1,15 +1,15 @@
-//! Deleting what others made.
+//! Deletes directory trees that tasks or images created.
 
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
-/// Deletes a folder with all that is in it, also where its folders forbid that to their owner, as
-/// those of tasks and images may. One that is gone is no error.
+/// Deletes a directory tree, even if its permissions deny the owner access, as those of tasks and
+/// images may. A missing directory is not an error.
 ///
 /// # Errors
-/// What the system says.
+/// An I/O error.
 pub fn remove_all(folder: &Path) -> io::Result<()> {
     let removed = match fs::remove_dir_all(folder) {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {
@@ -24,7 +24,7 @@ pub fn remove_all(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// Makes every folder below one accessible to its owner; no link is followed.
+/// Makes every directory in the tree accessible to its owner, without following links.
 fn open_up(folder: &Path) {
     let mut open = vec![folder.to_owned()];
     while let Some(folder) = open.pop() {

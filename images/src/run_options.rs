@@ -22,7 +22,7 @@ pub use publish::Publish;
 /// No limit, or all capabilities.
 pub const UNLIMITED: u64 = u64::MAX;
 
-/// The most volumes of one container.
+/// The maximum number of volumes of one container.
 pub const VOLUMES_MAX: usize = 64;
 
 /// The address of `add-host` that stands for the agent's machine.
@@ -108,11 +108,11 @@ pub struct RunOptions {
     pub dropped_capabilities: u64,
     /// The size of `/dev/shm`.
     pub shm_bytes: Option<u64>,
-    /// It shares the host's IPC namespace.
+    /// The container shares the host's IPC namespace.
     pub host_ipc: bool,
-    /// It shares the host's PID namespace.
+    /// The container shares the host's PID namespace.
     pub host_pid: bool,
-    /// It has no system call filter.
+    /// The container has no system call filter.
     pub seccomp_unconfined: bool,
     /// Set-user-id programs and file capabilities have no effect, even if the agent allows them.
     pub no_new_privileges: bool,
@@ -244,7 +244,7 @@ fn name(key: &str) -> String {
     key.trim_start_matches('-').to_ascii_lowercase()
 }
 
-/// What to do in place of an unsupported option.
+/// The advice for an unsupported option.
 fn instead(key: &str) -> &'static str {
     match key {
         "" => "name a long option of docker run",
@@ -322,7 +322,7 @@ fn host(value: &str) -> Result<(String, String), RunOptionError> {
 /// Checks a container's host name.
 ///
 /// # Errors
-/// What a host name may contain.
+/// A message that says what a host name may contain.
 pub fn hostname(name: &str) -> Result<String, RunOptionError> {
     if name.len() <= 64 && is_word(name) {
         return Ok(name.to_owned());
@@ -330,7 +330,7 @@ pub fn hostname(name: &str) -> Result<String, RunOptionError> {
     Err(RunOptionError::InvalidHostname)
 }
 
-/// `/dev/fuse[:/dev/fuse][:rwm]`.
+/// Parses `/dev/fuse[:/dev/fuse][:rwm]`.
 fn device(value: &str) -> Result<(String, String), RunOptionError> {
     let parts: Vec<&str> = value.split(':').collect();
     let (host, path, access) = match parts[..] {
@@ -384,7 +384,7 @@ fn capabilities(value: &str) -> Result<u64, RunOptionError> {
         .map_err(RunOptionError::UnknownCapability)
 }
 
-/// `nofile=1024:2048`.
+/// Parses `nofile=1024:2048`.
 fn ulimit(value: &str) -> Result<(String, u64, u64), RunOptionError> {
     let (name, limits) = pair(value, "NAME=SOFT[:HARD]")?;
     if !ULIMITS.contains(&name.to_ascii_lowercase().as_str()) {
@@ -404,7 +404,7 @@ fn ulimit(value: &str) -> Result<(String, u64, u64), RunOptionError> {
     Ok((name, soft, hard))
 }
 
-/// `64m` or `1.5GiB`, as Docker reads sizes.
+/// Parses sizes such as `64m` or `1.5GiB`, as Docker does.
 fn size(value: &str) -> Result<u64, RunOptionError> {
     let bytes = resources::bytes(value).or_else(|| resources::bytes(&format!("{value}b")));
     bytes.ok_or(RunOptionError::InvalidSize)

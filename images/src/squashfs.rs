@@ -75,12 +75,12 @@ pub enum SquashfsError {
     Store(io::Error),
 }
 
-/// One image on its way to a directory.
+/// One image that is being unpacked to a directory.
 #[derive(Debug)]
 pub(crate) struct Extraction {
     directory: PathBuf,
     errors: PathBuf,
-    /// The program's uid and gid; `None`: the agent's.
+    /// The program's uid and gid, or `None` for the agent's.
     id: Option<u32>,
 }
 
@@ -143,7 +143,7 @@ impl Extraction {
         });
         let status = child.wait().map_err(SquashfsError::Process)?;
         consumed?;
-        // 2 reports entries that it skipped, such as device files.
+        // Exit code 2 reports skipped entries, such as device files.
         if matches!(status.code(), Some(0 | 2)) {
             return Ok(());
         }

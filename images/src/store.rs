@@ -1,15 +1,17 @@
-//! What this machine has of images: layers, each unpacked once, and the images made of them.
+//! The local image store: layers, each unpacked once, and the images made of them.
 //!
 //! ```text
-//! layers/7      a layer, unpacked      layers/7.json   its record; without one it is half done
-//! layers/7.unsynced   the disk may not have all of it; in which run of the machine it was written
-//! layers/places   below every image: where containers find what comes from their agent
-//! images/ab12…  an image's record      parts/ab12…     what came of a blob so far
+//! layers/7            an unpacked layer
+//! layers/7.json       its record; a layer without one is incomplete
+//! layers/7.unsynced   the layer may not be on disk yet; holds the id of the boot that wrote it
+//! layers/places       the lowest layer of every image, with mount points for the agent's files
+//! images/ab12…        an image's record
+//! parts/ab12…         a partially downloaded blob
 //! ```
 //!
-//! Names of layers are short because the kernel cuts long lists of them. A record is written when all
-//! that it tells of is on disk, and the last use of an image is its record's time. So whatever is
-//! killed at whatever instant, the next start finds whole images and rubbish, and can tell them apart.
+//! Layer names are short because the kernel truncates long lists of them. A record is written only
+//! after everything that it describes, and its modification time is the image's last use. After a
+//! kill at any point, the next start can therefore distinguish complete images from garbage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -26,29 +28,29 @@ use crate::places::{PLACES, make_places};
 use crate::process::Process;
 use crate::remove::remove_all;
 
-/// Ends the name of the mark of a layer that the disk may not have.
+/// The extension of the file that marks a layer as possibly not synced to disk.
 const UNSYNCED: &str = "unsynced";
 
-/// Longer lists of users are none.
+/// Larger text files, such as a huge `/etc/passwd`, are treated as empty.
 const TEXT_LEN_MAX: u64 = 4 << 20;
 
 /// Some registries issue new credentials every few hours.
 const CREDENTIALS_MAX: usize = 64;
 
-/// An image that is here whole.
+/// A complete image in the store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Image {
-    /// The digest of its configuration, which is what makes two images the same.
+    /// The digest of its configuration, which identifies the image.
     pub id: String,
-    /// The digest that registries give it by.
+    /// The manifest digest by which registries serve it.
     pub digest: String,
-    /// What it was asked for by, oldest first.
+    /// The names under which it was requested, oldest first.
     pub names: Vec<String>,
     /// The names of its layers, the topmost first.
     pub layers: Vec<String>,
-    /// The program that it is for.
+    /// The image's process configuration.
     pub process: Process,
-    /// Bytes of its layers, shared ones included.
+    /// The size of its layers in bytes, including shared ones.
     pub bytes: u64,
     /// Fingerprints of the credentials with which a registry served it, oldest first. Only their
     /// holders get it from the cache.
@@ -56,18 +58,18 @@ pub struct Image {
     pub pulled_with: Vec<String>,
 }
 
-/// What a container needs to have an image as its root.
+/// The layers that a container mounts as its root file system.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Root {
-    /// The folder in which the layers lie.
+    /// The directory that contains the layers.
     pub layers_dir: PathBuf,
-    /// Their names there, the topmost first, and one with places for what comes from outside.
+    /// The layers' names, topmost first, followed by the layer of mount points.
     pub layers: Vec<String>,
 }
 
 impl Root {
-    /// A text file of the image, by its path without the first slash; empty where there is none.
-    /// Blocks.
+    /// Reads a text file of the image by its path without the leading slash. Empty if the file does
+    /// not exist. Blocks.
     pub fn text(&self, path: &str) -> String {
         for layer in &self.layers {
             let file = self.layers_dir.join(layer).join(path);
@@ -75,7 +77,7 @@ impl Root {
                 Ok(found) if found.is_file() && found.len() <= TEXT_LEN_MAX => {
                     return fs::read_to_string(file).unwrap_or_default();
                 }
-                // Deleted by this layer, or nothing to be read.
+                // Deleted by this layer, or not a readable regular file.
                 Ok(_) => return String::new(),
                 Err(_) => {}
             }
@@ -93,14 +95,14 @@ struct Layer {
 #[derive(Debug, Default)]
 struct Index {
     images: BTreeMap<String, (Image, SystemTime)>,
-    /// By chain id: the name and the size.
+    /// The name and size of each layer, by chain id.
     layers: BTreeMap<String, (String, u64)>,
-    /// How many hold an image, by its id.
+    /// The number of pins of each image, by id.
     pins: BTreeMap<String, usize>,
     next: u64,
-    /// How many images are on their way: each may need any layer that is here.
+    /// The number of pulls in progress. Each may need any existing layer.
     pulls: usize,
-    /// An image was deleted meanwhile.
+    /// An image was deleted during a pull, so some layers may be unused.
     has_unneeded: bool,
 }
 
@@ -122,14 +124,14 @@ pub struct Store {
     index: Mutex<Index>,
 }
 
-/// An image stays while somebody has this.
+/// Keeps an image from being deleted while this value exists.
 #[derive(Debug)]
 pub struct Pin {
     store: Arc<Store>,
     id: String,
 }
 
-/// An image is on its way; as long as somebody has this, no layer goes.
+/// Marks a pull in progress. No layer is deleted while this value exists.
 #[derive(Debug)]
 pub(crate) struct Pulling<'a>(&'a Store);
 
@@ -137,7 +139,7 @@ impl Drop for Pulling<'_> {
     fn drop(&mut self) {
         let mut index = self.0.index();
         index.pulls -= 1;
-        // Those of a pull that failed stay for the next try.
+        // The layers of a failed pull are kept for the next attempt.
         if index.has_unneeded {
             let _ = self.0.delete_unneeded(&mut index);
         }
@@ -157,10 +159,10 @@ impl Drop for Pin {
 }
 
 impl Store {
-    /// Opens or makes the folder, and deletes what was begun there and never finished. Blocks.
+    /// Opens or creates the store's directory, and deletes incomplete entries. Blocks.
     ///
     /// # Errors
-    /// What the system says.
+    /// An I/O error.
     pub fn open(folder: &Path) -> io::Result<Self> {
         for part in ["layers", "images", "parts", "trash"] {
             fs::create_dir_all(folder.join(part))?;
@@ -168,7 +170,7 @@ impl Store {
         let mut index = Index::default();
         let boot = boot();
         for (path, layer) in records::<Layer>(&folder.join("layers"))? {
-            // Power may have failed before the disk had all of it.
+            // Power may have failed before the layer was synced.
             let during = fs::read_to_string(path.with_extension(UNSYNCED));
             let is_doubtful = during.is_ok_and(|during| during != boot);
             if is_doubtful || !path.with_extension("").is_dir() {
@@ -214,11 +216,11 @@ impl Store {
     }
 
     fn index(&self) -> MutexGuard<'_, Index> {
-        // Each change is whole, so what a panic left is good.
+        // Each change leaves the index consistent, so poisoning can be ignored.
         self.index.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The folder in which layers lie.
+    /// The directory that contains the layers.
     pub fn layers_dir(&self) -> PathBuf {
         self.folder.join("layers")
     }
@@ -235,19 +237,19 @@ impl Store {
         })
     }
 
-    /// Where a blob is put while it comes.
+    /// The path of a blob while it is being downloaded.
     pub(crate) fn part(&self, digest: &str) -> PathBuf {
         self.folder.join("parts").join(digest.replace(':', "-"))
     }
 
-    /// Every image, by when it was used last, the latest first.
+    /// All images, most recently used first.
     pub fn list(&self) -> Vec<(Image, SystemTime)> {
         let mut images: Vec<_> = self.index().images.values().cloned().collect();
         images.sort_by_key(|(_, used)| std::cmp::Reverse(*used));
         images
     }
 
-    /// The image that was asked for by this name, or has this digest or id.
+    /// The image with this name, digest or id.
     pub fn find(&self, name: &str) -> Option<Image> {
         let index = self.index();
         let is_it = |image: &Image| {
@@ -261,7 +263,7 @@ impl Store {
             .map(|(image, _)| image.clone())
     }
 
-    /// Keeps an image from being deleted, and notes that it is used now.
+    /// Keeps an image from being deleted, and updates its time of last use.
     pub fn pin(self: &Arc<Self>, id: &str) -> Option<(Root, Pin)> {
         let mut index = self.index();
         let (image, used) = index.images.get_mut(id)?;
@@ -270,7 +272,7 @@ impl Store {
         layers.push(PLACES.to_owned());
         *index.pins.entry(id.to_owned()).or_default() += 1;
         drop(index);
-        // Only for the next start; whoever cannot write it has other worries.
+        // The time matters only to the next start, so a failure to write it is ignored.
         let _ = File::open(self.record_of(id)).and_then(|file| file.set_modified(clock::date()));
         let root = Root {
             layers_dir: self.layers_dir(),
@@ -297,18 +299,18 @@ impl Store {
         self.folder.join("images").join(format!("{name}.json"))
     }
 
-    /// The layer that holds everything up to this chain id.
+    /// The layer with this chain id.
     pub(crate) fn layer(&self, chain: &str) -> Option<(String, u64)> {
         self.index().layers.get(chain).cloned()
     }
 
-    /// Keeps every layer while an image is brought.
+    /// Keeps all layers while an image is being pulled.
     pub(crate) fn pulling(&self) -> Pulling<'_> {
         self.index().pulls += 1;
         Pulling(self)
     }
 
-    /// Folders for a new layer.
+    /// Creates the directories for a new layer.
     pub(crate) fn begin_layer(&self) -> io::Result<String> {
         make_places(&self.layers_dir().join(PLACES))?;
         let mut index = self.index();
@@ -321,7 +323,7 @@ impl Store {
         Ok(name)
     }
 
-    /// The layer is whole. Blocks.
+    /// Commits a complete layer. Blocks.
     pub(crate) fn keep_layer(&self, name: &str, chain: &str, bytes: u64) -> io::Result<()> {
         for end in [".work", ".all"] {
             remove_all(&self.layers_dir().join(format!("{name}{end}")))?;
@@ -341,7 +343,7 @@ impl Store {
         Ok(())
     }
 
-    /// A layer did not become whole.
+    /// Discards an incomplete layer.
     pub(crate) fn drop_layer(&self, name: &str) {
         for end in ["", ".work", ".all"] {
             let _ = self.throw_away(&self.layers_dir().join(format!("{name}{end}")));
@@ -349,7 +351,7 @@ impl Store {
         self.empty_trash();
     }
 
-    /// The image is whole; `name` means it from now on, and no other.
+    /// Commits a complete image. From now on, `name` refers to this image only.
     pub(crate) fn keep_image(&self, mut image: Image, name: &str) -> io::Result<Image> {
         let mut index = self.index();
         if let Some((known, _)) = index.images.get(&image.id) {
@@ -378,8 +380,8 @@ impl Store {
         Ok(image)
     }
 
-    /// Deletes images that nobody holds, the longest unused first, until the rest has at most `bytes`;
-    /// returns them. Blocks.
+    /// Deletes unpinned images, least recently used first, until the rest takes at most `bytes`.
+    /// Returns the deleted images. Blocks.
     pub fn sweep(&self, bytes: u64) -> Vec<Image> {
         let mut gone = Vec::new();
         let mut index = self.index();
@@ -405,15 +407,15 @@ impl Store {
         gone
     }
 
-    /// Bytes of all layers.
+    /// The size of all layers in bytes.
     pub fn used_bytes(&self) -> u64 {
         self.index().layers.values().map(|(_, bytes)| bytes).sum()
     }
 
-    /// Deletes an image and the layers that no other has. Blocks.
+    /// Deletes an image and the layers that no other image uses. Blocks.
     ///
     /// # Errors
-    /// It is in use, or the system says why not.
+    /// The image is in use, or an I/O error.
     pub fn remove(&self, id: &str) -> io::Result<()> {
         let mut index = self.index();
         if index.pins.contains_key(id) {
@@ -422,7 +424,7 @@ impl Store {
                 "it is in use by tasks",
             ));
         }
-        // The record first: what it told of is rubbish from then on.
+        // Delete the record first. Its layers are garbage from then on.
         fs::remove_file(self.record_of(id))?;
         index.images.remove(id);
         self.delete_unneeded(&mut index)?;
@@ -431,7 +433,7 @@ impl Store {
         Ok(())
     }
 
-    /// Puts the layers out of the way that no image has, unless one that is on its way may.
+    /// Moves unused layers to the trash, unless a pull in progress may need them.
     fn delete_unneeded(&self, index: &mut Index) -> io::Result<()> {
         index.has_unneeded = index.pulls > 0;
         if index.has_unneeded {
@@ -455,7 +457,7 @@ impl Store {
         Ok(())
     }
 
-    /// Out of the way at once, deleted later.
+    /// Moves a path to the trash, which is emptied later.
     fn throw_away(&self, path: &Path) -> io::Result<()> {
         let name = path.file_name().unwrap_or_default();
         let trash = self.folder.join("trash");
@@ -484,18 +486,18 @@ impl Store {
     }
 }
 
-/// Names the run of the machine since it was started.
+/// The kernel's boot id.
 fn boot() -> String {
     let id = fs::read_to_string("/proc/sys/kernel/random/boot_id");
     id.unwrap_or_default().trim().to_owned()
 }
 
-/// Nobody waits for the disk: it may be busy with other things for seconds.
+/// Syncs in the background, because the disk may be busy with other work for seconds.
 fn sync_later(layers: PathBuf, mark: PathBuf) -> io::Result<()> {
     let sync = move || {
         let synced = File::open(layers).and_then(|folder| Ok(nix::unistd::syncfs(folder)?));
         if synced.is_ok() {
-            // Gone where the layer is.
+            // The mark is already gone if the layer was deleted.
             let _ = fs::remove_file(mark);
         }
     };
@@ -515,7 +517,7 @@ fn base36(mut number: u64) -> String {
     }
 }
 
-/// Every record of a folder that can be read; others are as good as none.
+/// All valid records in a directory. Invalid ones are ignored.
 fn records<T: DeserializeOwned>(folder: &Path) -> io::Result<Vec<(PathBuf, T)>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder)? {
@@ -529,7 +531,7 @@ fn records<T: DeserializeOwned>(folder: &Path) -> io::Result<Vec<(PathBuf, T)>> 
     Ok(found)
 }
 
-/// Writes a record so that it is there whole or not at all.
+/// Writes a record atomically.
 fn write_record(path: &Path, record: &impl Serialize) -> io::Result<()> {
     let aside = path.with_extension("new");
     let mut file = File::create(&aside)?;
@@ -581,7 +583,7 @@ mod tests {
                 .to_string()
                 .contains("in use by tasks")
         );
-        // Of the two only `b` may go, although it is younger.
+        // Only `b` can be deleted, although it is the newer of the two.
         assert_eq!(store.sweep(0), [second]);
         assert_eq!(store.used_bytes(), 20);
         drop(pin);
@@ -600,7 +602,7 @@ mod tests {
         let store = Store::open(folder.path()).unwrap();
         assert_eq!(store.find("name-a"), Some(whole));
         assert!(!store.layers_dir().join(&half).exists());
-        // A record without its layer is no image.
+        // An image record without its layer is discarded.
         let lost = store.layer("1").unwrap().0;
         fs::remove_file(store.layers_dir().join(format!("{lost}.json"))).unwrap();
         let store = Store::open(folder.path()).unwrap();

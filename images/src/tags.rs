@@ -1,4 +1,5 @@
-//! What a tag means now: for whoever starts many containers that are all to run the same image.
+//! Resolves tags to digests, for callers that start many containers which must all run the same
+//! image.
 
 use crate::errors::PullError;
 use crate::name::Name;
@@ -6,18 +7,18 @@ use crate::pull::digest_of;
 use crate::registry::{Client, Registries};
 use crate::web::Web;
 
-/// Asks registries for the digests of tags, and brings nothing.
+/// Resolves tags to digests without pulling images.
 #[derive(Debug)]
 pub struct Tags(Client);
 
 impl Tags {
-    /// Asks over `web`.
+    /// A resolver that sends its requests over `web`.
     pub fn new(web: Web, registries: Registries) -> Self {
         Self(Client::new(web, registries))
     }
 
-    /// The digest that an image of this name has now. Of one for several platforms that is the
-    /// digest of their list, from which each machine takes its own.
+    /// The current digest of the image with this name. For a multi-platform image this is the
+    /// digest of the index, from which each machine selects its own entry.
     ///
     /// # Errors
     /// [`PullError`].

@@ -1,5 +1,5 @@
-//! Who unpacks layers: this process, or a program that takes a user namespace first, since only a
-//! process with one thread may do that.
+//! Chooses where layers are unpacked: in this process, or in a helper that enters a user namespace
+//! first, which only a single-threaded process can do.
 
 use std::ffi::{OsStr, OsString};
 use std::fmt::Display;
@@ -14,13 +14,13 @@ use std::sync::Arc;
 
 use crate::layer::{self, Applied, LayerError, Limits, Rights};
 
-/// Who unpacks layers.
+/// The process that unpacks layers.
 #[derive(Debug, Clone)]
 pub enum Unpacker {
     /// This process, which is root.
     Own,
-    /// This program with these first arguments; it calls [`serve`] with the others when it is root of a
-    /// user namespace.
+    /// A helper program with its leading arguments. It calls [`serve`] with the remaining ones once
+    /// it is root of a user namespace.
     Program(Arc<[OsString]>),
 }
 
@@ -95,10 +95,10 @@ impl Unpacker {
         applied.ok_or(UnpackerError::NothingUnpacked)
     }
 
-    /// Whether it could unpack a layer. Blocks.
+    /// Checks that layers can be unpacked. Blocks.
     ///
     /// # Errors
-    /// Why not, as a clause.
+    /// The reason as a clause.
     pub fn is_ready(&self) -> Result<(), UnpackerError> {
         match self {
             Self::Own => Ok(()),
@@ -107,7 +107,7 @@ impl Unpacker {
     }
 }
 
-/// What the program of these words answers to these arguments.
+/// Runs the helper command `words` with these arguments, and returns its result.
 fn ask(
     words: &[OsString],
     arguments: &[OsString],
@@ -128,11 +128,14 @@ fn ask(
     answer.map_err(|message| UnpackerError::Reported { message })
 }
 
-/// Unpacks the layer on standard input as the `arguments` say, if this process is `ready` to, and
-/// writes what came of it to standard output. Without arguments nothing but whether it is ready.
+/// The helper's entry point: if this process is `ready`, unpacks the layer on standard input as
+/// `arguments` specify.
+///
+/// The result is written to standard output. Without arguments, it only reports whether the process
+/// is ready.
 ///
 /// # Errors
-/// Nobody reads the answer.
+/// The result cannot be written.
 pub fn serve(ready: Result<(), impl Display>, arguments: &[OsString]) -> io::Result<()> {
     let apply = || match arguments {
         [] => Ok(None),

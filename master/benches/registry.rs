@@ -1,11 +1,11 @@
-//! What it costs to keep the registry: `cargo bench -p allotment-master --bench registry`.
+//! The cost of persisting the registry: `cargo bench -p allotment-master --bench registry`.
 //!
-//! 1. The log alone: 64 records in one group commit, our blocks beside redb.
+//! 1. The log alone: 64 records in one group commit, our block format compared with redb.
 //! 2. Three masters on one disk with real sockets, 64 commits in flight.
-//! 3. The leader dies: until the next one keeps a commit.
+//! 3. Failover: the time from the leader's death until the next leader commits.
 //!
-//! Everything runs in this process and in a folder below the current one, which should be on a
-//! real disk. Nothing here asserts: a reader compares within one run.
+//! Everything runs in this process and in a directory below the current one, which should be on a
+//! real disk. Nothing here asserts: compare the figures within one run.
 
 #![expect(
     clippy::print_stdout,
@@ -48,7 +48,7 @@ fn main() -> anyhow::Result<()> {
     runtime.block_on(three_masters(folder.path()))
 }
 
-/// Times of single writes, and of all of them.
+/// The durations of the individual writes, and the total.
 struct Samples {
     each: Vec<Duration>,
     all: Duration,
@@ -70,7 +70,7 @@ fn print_rate(what: &str, samples: &mut Samples) {
     );
 }
 
-/// One member alone: propose 64, write the group, apply it.
+/// A single member: propose 64 records, write them as a group, apply them.
 fn our_log(folder: &Path) -> anyhow::Result<Samples> {
     let first = First::alone(1, "bench:1", Bytes::new());
     let (mut store, recovered) = Store::create(Box::new(DiskFolder::open(folder)?), Some(first))?;
@@ -171,7 +171,7 @@ async fn channel(url: &str) -> anyhow::Result<Channel> {
     Ok(Channel::from_shared(url.to_owned())?.connect().await?)
 }
 
-/// Asks all until one says that it leads.
+/// Polls all masters until one reports that it is the leader.
 async fn leader(masters: &[Master]) -> anyhow::Result<usize> {
     loop {
         for (i, master) in masters.iter().enumerate() {
@@ -258,7 +258,7 @@ async fn failovers(mut masters: Vec<Master>) -> anyhow::Result<()> {
             }
         }
         each.push(died.elapsed());
-        // Its last write may still be under way and its folder locked.
+        // Its last write may still be in progress, with its directory locked.
         let mut tries = 0;
         let config = Config {
             bootstrap: false,

@@ -1,4 +1,4 @@
-//! What an operator may set on a master.
+//! The master's configuration.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -20,29 +20,29 @@ pub struct Config {
     /// The host name or address that others reach this master by; `None`: the listening address,
     /// or 127.0.0.1 when that is `0.0.0.0` or `::`.
     pub hostname: Option<String>,
-    /// The region and zone it stands in, as the world is told; the allocation module has settings
-    /// of its own.
+    /// The region and zone that this master advertises. The allocation module has its own setting.
     pub domain: Option<FaultDomain>,
-    /// The folder of the registry. Created when missing; one master at a time may use it.
+    /// The directory of the registry. Created if missing; only one master at a time may use it.
     pub data_dir: PathBuf,
-    /// Let other masters join: make a secret unless there is one. Beside `join`: begin a cluster
-    /// when none of those masters is there.
+    /// Lets other masters join, generating a secret if there is none. Together with `join`, starts
+    /// a new cluster if none of those masters is present.
     pub bootstrap: bool,
-    /// Masters of a cluster to become a member of, `host:port` each, tried in turn; empty: the
-    /// cluster that the folder belongs to, or a new one.
+    /// The `host:port` addresses of a cluster's masters to join, tried in order. If empty, uses the
+    /// cluster that the data directory belongs to, or a new one.
     pub join: Vec<String>,
-    /// A token to become a member with, instead of `join` and `secret`.
+    /// A join token, as an alternative to `join` and `secret`.
     pub invitation: Option<Invitation>,
-    /// The file of this master's certificate; `None`: `credentials.pem` in the data folder. Elsewhere it
-    /// survives that folder, and a master that lost it comes back by itself.
+    /// This master's certificate file; `None` means `credentials.pem` in the data directory. If it
+    /// is stored elsewhere, a master that lost its data directory rejoins automatically.
     pub credentials: Option<PathBuf>,
-    /// Make a certificate authority where there is none, so that a cluster that nobody has come to
-    /// yet takes nothing in the clear; implies `bootstrap`.
+    /// Creates a certificate authority if there is none, so that a new cluster without members
+    /// rejects plaintext from the start. Implies `bootstrap`.
     pub secure: bool,
-    /// The id of a cluster whose registry is lost: its agents and frameworks belong to this
-    /// master's cluster from now on.
+    /// The id of a cluster whose registry was lost. This master's cluster adopts its agents and
+    /// frameworks.
     pub succeeds: Option<String>,
-    /// What masters show each other; `None`: the one kept in the folder, if any.
+    /// The shared secret that masters authenticate each other with. `None` uses the one in the data
+    /// directory, if any.
     pub secret: Option<String>,
     /// How long the other masters wait for a silent leader before they elect another; the real
     /// time is up to twice that, at random. Longer than any pause of a healthy machine or network.
@@ -56,17 +56,18 @@ pub struct Config {
     /// How long an agent may be silent before it counts as unreachable (Mesos: 75 s). Also how
     /// long agents and frameworks have to come back after a restart of the master.
     pub agent_timeout: Duration,
-    /// Whether agents are given up quickly; see [`Config::detect_fast`].
+    /// Whether agent failures are detected quickly; see [`Config::detect_fast`].
     pub failure_detection: FailureDetection,
-    /// How long a framework may hold an offer before it is rescinded. Mesos has no limit unless
-    /// told, and so lets one framework hoard the cluster.
+    /// How long a framework may hold an offer before it is rescinded. Mesos has no limit by
+    /// default, which lets one framework hoard the cluster.
     pub offer_timeout: Duration,
-    /// The least time between two allocation rounds; news in between share the next one.
+    /// The minimum time between two allocation rounds. Changes in between are batched into the next
+    /// one.
     pub allocation_coalesce: Duration,
-    /// The most time between two rounds while frameworks are connected, news or not.
+    /// The maximum time between two rounds while frameworks are connected, even without changes.
     pub allocation_interval: Duration,
-    /// How long a role may lack what it is guaranteed, while its tasks wait, before tasks of others
-    /// that have more are ended for it; `None`: they never are.
+    /// How long a role with waiting tasks may stay below its guarantee before tasks of
+    /// better-served roles are preempted. `None` disables preemption.
     pub preempt_after: Option<Duration>,
     /// How fast frameworks may call, by principal.
     pub rate_limits: RateLimits,
@@ -89,35 +90,35 @@ pub enum FailureDetection {
     OfCluster,
 }
 
-/// Why settings do not go together.
+/// The reason why a configuration is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// A duration that must not be zero.
     #[error("{name} is 0; set it to a duration such as {example}")]
     Zero {
-        /// Which setting.
+        /// The setting's name.
         name: &'static str,
         /// A sensible value.
         example: &'static str,
     },
-    /// Both may be given: nothing returns this.
+    /// Never returned: the two settings may be combined.
     #[error("a master either bootstraps a cluster or joins one; set bootstrap or join, not both")]
     BootstrapAndJoin,
-    /// Not the id of a cluster.
+    /// An invalid cluster id.
     #[error(
         "{given:?} is not a valid cluster id; copy it from `allot master check` or an agent's log"
     )]
     Cluster {
-        /// What was given.
+        /// The given value.
         given: String,
     },
-    /// Others could not reach it.
+    /// Other masters would be unable to reach this one.
     #[error(
         "this master listens on {listen}, so the other masters need a name to reach it by; set \
          hostname"
     )]
     Unreachable {
-        /// Where it would listen.
+        /// The listening address.
         listen: SocketAddr,
     },
     /// Agents could not route a range of virtual IPs, or it is too small.
@@ -126,7 +127,7 @@ pub enum ConfigError {
          such as 10.214.0.0/16"
     )]
     VipRange {
-        /// Which range.
+        /// The range.
         range: ipnet::Ipv4Net,
     },
     /// Two settings contradict each other.

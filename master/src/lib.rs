@@ -1,14 +1,15 @@
-//! The master: collects what agents have, offers it to frameworks, and keeps the books.
+//! The master: collects the resources of agents, offers them to frameworks and tracks the cluster's
+//! state.
 //!
-//! - [`access`]: who belongs to the cluster and what he may do; pure.
-//! - [`config`]: what an operator may set, with units and checks.
+//! - [`access`]: principals and their permissions; pure.
+//! - [`config`]: the operator's settings, with units and validation.
 //! - [`core`]: the master as a pure state machine.
-//! - [`rate_limits`]: how fast each principal's frameworks may call; pure.
-//! - [`replica`]: one master's copy of the replicated registry, and whether it leads; pure.
+//! - [`rate_limits`]: call rate limits for each principal's frameworks; pure.
+//! - [`replica`]: one master's copy of the replicated registry, and its leadership state; pure.
 //! - [`edge`]: sockets, disk and clock around the core; [`start`] and [`Running`].
 //!
-//! Who is offered what is decided by the allocation module (`allotment-allocator`); a program of
-//! your own may link another one, see [`start_with`] and `docs/allocator-modules.md`.
+//! The allocation module (`allotment-allocator`) decides the offers. Your own program can link a
+//! different one; see [`start_with`] and `docs/allocator-modules.md`.
 
 pub mod access;
 pub mod config;

@@ -110,7 +110,7 @@ impl Queue {
     }
 }
 
-/// Gives each call its turn.
+/// Schedules calls according to the rate limits.
 #[derive(Debug)]
 pub struct Throttle {
     by_principal: BTreeMap<String, Option<Queue>>,

@@ -1,11 +1,11 @@
-//! The cluster in a browser, on the master's port ([`router`]); `allot top` asks the same routes.
+//! The web UI, served on the master's port ([`router`]). `allot top` uses the same routes.
 //!
-//! - `model`: what is made of the master's rows: lists, fair shares, history, what needs attention,
-//!   replays. Pure.
-//! - `edge`: the routes below `/ui/`, the copies that they answer from, and the ways to agents and
+//! - `model`: pure functions of the master's rows: lists, fair shares, history, items that need
+//!   attention, and replays.
+//! - `edge`: the routes below `/ui/`, the caches that back them, and the clients for agents and
 //!   frameworks.
 //!
-//! What the browser runs is in `web/`, as it is served: there is nothing to build.
+//! The browser code in `web/` is served as it is, with no build step.
 
 mod edge;
 mod model;

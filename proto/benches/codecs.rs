@@ -12,7 +12,7 @@ use bytes::Bytes;
 use criterion::{Criterion, criterion_group, criterion_main};
 use prost::{Message, Name};
 
-/// As an agent sends it when a task runs.
+/// The status that an agent sends for a running task.
 const UPDATE: &str = r#"{
     "task_id": {"value": "web.instance-1f0c6f3e-7a34-11ee-b962-0242ac120002._app.1"},
     "state": "TASK_RUNNING",
@@ -24,7 +24,7 @@ const UPDATE: &str = r#"{
         {"protocol": "IPv4", "ip_address": "10.77.0.1"}]}]}
 }"#;
 
-/// What is left of an agent on which tasks run.
+/// An offer of the remaining resources of an agent that runs tasks.
 const OFFER: &str = r#"{
     "id": {"value": "041c0287-6e54-4d88-a262-fb9e3b1a1557-O123456"},
     "framework_id": {"value": "041c0287-6e54-4d88-a262-fb9e3b1a1557-0003"},
@@ -45,7 +45,8 @@ fn codec<M: Message + Name + Default + PartialEq + Debug>(
     what: &str,
     text: &str,
 ) {
-    // Mesos' JSON has the defaults of fields that are not set, so a message is whole only then.
+    // Mesos' JSON includes the defaults of unset fields, so a message is stable only after one
+    // round trip.
     let text = json::encode(&json::decode::<M>(text.as_bytes()).unwrap());
     let message: M = json::decode(&text).unwrap();
     let protobuf = Bytes::from(message.encode_to_vec());

@@ -1,4 +1,4 @@
-//! Attributes: what an agent says about itself beyond resources, for frameworks to choose by.
+//! Agent attributes: properties other than resources, which frameworks use for placement.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,7 +7,7 @@ use allotment_types::{Fixed, Ranges, Resources, Value};
 
 use crate::mesos;
 
-/// What an attribute says.
+/// The value of an attribute.
 #[derive(Debug, Clone, PartialEq)]
 enum Said {
     Scalar(Fixed),
@@ -15,11 +15,11 @@ enum Said {
     Text(String),
 }
 
-/// A list of named facts; names may repeat and the order is kept, as in Mesos.
+/// A list of attributes. As in Mesos, names may repeat and the order is preserved.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Attributes(Vec<(String, Said)>);
 
-/// Why a text holds no attributes.
+/// The error for text that is not a valid attribute list.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid attribute {part:?}: {reason}; write for example `rack:r7; cores:8; vlan:[1-4]`")]
 pub struct AttributesError {
@@ -28,17 +28,17 @@ pub struct AttributesError {
 }
 
 impl Attributes {
-    /// Whether there is one of this name.
+    /// Whether there is an attribute with this name.
     pub fn has(&self, name: &str) -> bool {
         self.0.iter().any(|(held, _)| held == name)
     }
 
-    /// Appends a text.
+    /// Appends a text attribute.
     pub fn push_text(&mut self, name: &str, text: &str) {
         self.0.push((name.to_owned(), Said::Text(text.to_owned())));
     }
 
-    /// As the wire carries them.
+    /// Converts the attributes to their wire form.
     pub fn to_wire(&self) -> Vec<mesos::Attribute> {
         let wire = |(name, said): &(String, Said)| {
             let mut attribute = mesos::Attribute {
@@ -76,8 +76,8 @@ impl Attributes {
 impl FromStr for Attributes {
     type Err = AttributesError;
 
-    /// Reads the text form of Mesos' `--attributes` flag: a number is a scalar, `[1-4]` are
-    /// ranges, everything else is a text.
+    /// Parses the syntax of Mesos' `--attributes` flag: a number is a scalar, `[1-4]` is a list of
+    /// ranges, and anything else is text.
     fn from_str(text: &str) -> Result<Self, AttributesError> {
         let mut attributes = Vec::new();
         for part in text.split(';').map(str::trim).filter(|p| !p.is_empty()) {
@@ -96,7 +96,7 @@ impl FromStr for Attributes {
                 return Err(refuse("the value is empty"));
             }
             let said = if value.starts_with('[') {
-                // Ranges of attributes are written like ranges of resources.
+                // Attribute ranges have the same syntax as resource ranges.
                 let ranges: Resources = format!("ports:{value}")
                     .parse()
                     .map_err(|_| refuse("the ranges are invalid"))?;

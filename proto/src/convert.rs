@@ -1,12 +1,12 @@
-//! From wire messages to pure types and back.
+//! Conversions between wire messages and domain types.
 //!
-//! Everything that comes from outside passes here once: numbers that no machine has, forms that
-//! contradict themselves and texts that are no ids are refused with a sentence.
+//! All external input is validated here once. Impossible numbers, inconsistent messages and invalid
+//! ids are rejected with an error message.
 //!
-//! - `resources`: what agents have and tasks ask.
-//! - `lots`: reservations, volumes, revocable and shared resources within them.
+//! - `resources`: the resources of agents and tasks.
+//! - `lots`: reservations, volumes, and revocable and shared resources.
 //! - `variables`: environment variables and their secrets.
-//! - `view`: resources for people.
+//! - `view`: resources formatted for display.
 
 mod lots;
 mod resources;
@@ -54,10 +54,10 @@ wire_id!(mesos::FrameworkId, FrameworkId);
 wire_id!(mesos::OfferId, OfferId);
 wire_id!(mesos::TaskId, TaskId);
 
-/// Reads an attribute of an agent.
+/// Converts an agent attribute from its wire form.
 ///
 /// # Errors
-/// A sentence about what is wrong with it, without its name.
+/// A description of the problem, without the attribute's name.
 pub fn attribute_from_wire(wire: &mesos::Attribute) -> Result<Attribute, String> {
     use mesos::value::Type;
     let missing = |kind: &str| format!("is declared as {kind} but has no value of that type");
@@ -88,7 +88,7 @@ pub fn attribute_from_wire(wire: &mesos::Attribute) -> Result<Attribute, String>
     })
 }
 
-/// Where a machine says it stands.
+/// Converts a machine's fault domain from its wire form.
 pub fn domain_from_wire(wire: &mesos::DomainInfo) -> Option<FaultDomain> {
     let domain = wire.fault_domain.as_ref()?;
     Some(FaultDomain {
@@ -97,7 +97,7 @@ pub fn domain_from_wire(wire: &mesos::DomainInfo) -> Option<FaultDomain> {
     })
 }
 
-/// Writes where a machine stands.
+/// Converts a machine's fault domain to its wire form.
 pub fn domain_to_wire(domain: &FaultDomain) -> mesos::DomainInfo {
     use mesos::domain_info::FaultDomain as Wire;
     use mesos::domain_info::fault_domain::{RegionInfo, ZoneInfo};
@@ -113,14 +113,14 @@ pub fn domain_to_wire(domain: &FaultDomain) -> mesos::DomainInfo {
     }
 }
 
-/// Writes an instant.
+/// Converts a timestamp to its wire form.
 pub fn time_to_wire(at: Timestamp) -> mesos::TimeInfo {
     mesos::TimeInfo {
         nanoseconds: i64::try_from(at.as_nanos()).unwrap_or(i64::MAX),
     }
 }
 
-/// Writes a duration.
+/// Converts a duration to its wire form.
 pub fn duration_to_wire(duration: std::time::Duration) -> mesos::DurationInfo {
     mesos::DurationInfo {
         nanoseconds: i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX),

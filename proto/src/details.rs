@@ -7,7 +7,8 @@ use prost::Message as _;
 
 use crate::mesos;
 
-/// The most that masters keep for one task. Beyond it, the largest parts are left out.
+/// The maximum size, in bytes, of the details that masters store for one task. Beyond it, the
+/// largest parts are omitted.
 pub const LEN_MAX: usize = 32 * 1024;
 
 /// The labels, discovery info, container, health check, kill policy, limits and user of a task.
@@ -36,7 +37,7 @@ pub fn task(info: &mesos::TaskInfo) -> mesos::Task {
 
 /// Encodes the result of [`task`] in at most [`LEN_MAX`] bytes. Empty if nothing is set.
 ///
-/// What a new leader needs for the endpoint table is left out last.
+/// The fields that a new leader needs for the endpoint table are omitted last.
 pub fn encode(mut task: mesos::Task) -> Bytes {
     let omissions: [fn(&mut mesos::Task); 5] = [
         |task| task.container = task.container.as_deref().and_then(network_of),

@@ -6,13 +6,13 @@
 use crate::mesos::agent_info::Feature;
 use crate::mesos::{self, AgentInfo, Attribute};
 
-/// The name of the attribute. Its text is a list of words between spaces.
+/// The name of the attribute. Its text is a space-separated list of feature names.
 pub const ATTRIBUTE: &str = "allot.features";
-/// The word for `ContainerInfo.startup`.
+/// The feature name for `ContainerInfo.startup`.
 pub const STARTUP: &str = "startup";
-/// The word for lifecycles and shared volumes in task groups.
+/// The feature name for lifecycles and shared volumes in task groups.
 pub const GROUPS: &str = "groups";
-/// The word for `CommandInfo.wrapper`.
+/// The feature name for `CommandInfo.wrapper`.
 pub const WRAPPER: &str = "wrapper";
 
 /// The attribute for the offers of `agent`, or `None` if it has no known feature.

@@ -22,9 +22,10 @@ use prost_reflect::{DescriptorPool, MethodDescriptor};
 pub use object::{Object, Value, object};
 use schema::{Schema, Shape};
 
-/// The most values in one body. Decoded values are up to a hundred times larger than their encoding.
+/// The maximum number of values in one body. Decoded values are up to a hundred times larger than
+/// their encoding.
 pub const VALUES_MAX: usize = 1_000_000;
-/// The most entries in one list.
+/// The maximum number of entries in one list.
 pub const LIST_MAX: usize = 100_000;
 
 static SCHEMA: LazyLock<Schema> =
@@ -35,31 +36,31 @@ static POOL: LazyLock<Option<DescriptorPool>> = LazyLock::new(|| {
     DescriptorPool::decode(bytes).ok()
 });
 
-/// Why a body is no such message.
+/// The reason that a body cannot be decoded as the expected message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BodyError {
-    /// Not JSON at all.
+    /// The body is not valid JSON.
     #[error("the body is not valid JSON: {0}")]
     Syntax(String),
-    /// Not protobuf, or of another message.
+    /// The body is not valid protobuf, or encodes another message type.
     #[error("the body is not a valid {message}: {reason}")]
     Protobuf {
-        /// Which message was expected.
+        /// The expected message type.
         message: String,
-        /// Why it is none.
+        /// The decoding error.
         reason: String,
     },
-    /// A field has a value that it cannot have.
+    /// A field has an invalid value.
     #[error("field `{field}` must be {expected}, but is {found}")]
     Field {
-        /// Where, from the outermost message on.
+        /// The field's path from the outermost message.
         field: String,
-        /// What may stand there.
+        /// A description of the valid values.
         expected: &'static str,
-        /// What stands there, shortened.
+        /// The actual value, truncated.
         found: String,
     },
-    /// A required field is not there.
+    /// A required field is missing.
     #[error("field `{0}` is required and missing")]
     Missing(String),
     /// The body exceeds [`VALUES_MAX`] or [`LIST_MAX`].
@@ -70,7 +71,7 @@ pub enum BodyError {
     TooLarge(String),
 }
 
-/// Writes a message.
+/// Encodes a message as JSON.
 pub fn encode<M: Message + Name>(message: &M) -> Vec<u8> {
     let mut out = Vec::new();
     encode_into(message, &mut out);
@@ -84,7 +85,7 @@ pub fn encode_into<M: Message + Name>(message: &M, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends a message that is given as prost encoded it.
+/// Appends the JSON of a message that prost has already encoded as protobuf.
 pub fn transcode_into<M: Name>(encoded: &[u8], out: &mut Vec<u8>) {
     if let Ok(shape) = shape_of::<M>() {
         write::message(shape, encoded, out);
@@ -94,7 +95,7 @@ pub fn transcode_into<M: Name>(encoded: &[u8], out: &mut Vec<u8>) {
 /// Reads a message from JSON.
 ///
 /// # Errors
-/// [`BodyError`] names the field and both sides.
+/// [`BodyError`] names the field, the expected value and the actual value.
 pub fn decode<M: Message + Name + Default>(body: &[u8]) -> Result<M, BodyError> {
     decode_protobuf(&read::to_protobuf(shape_of::<M>()?, body)?)
 }

@@ -1,6 +1,7 @@
-//! The wire: Mesos v1 messages, Allotment's own services, and the way from them to pure types.
+//! The wire protocol: Mesos v1 messages, Allotment's own services, and conversions to the domain
+//! types.
 //!
-//! - [`mesos`]: Mesos' v1 vocabulary, scheduler and executor API, wire-compatible with Mesos 1.11.
+//! - [`mesos`]: Mesos' v1 messages, scheduler and executor API, wire-compatible with Mesos 1.11.
 //! - [`allot`]: the gRPC services between Allotment's processes.
 //! - [`json`]: Mesos messages as JSON, the way Mesos writes and reads it; [`recordio`]: streams.
 //! - [`session`]: the metadata of an agent's session.
@@ -12,7 +13,7 @@
 //! - [`single_user`]: agents that serve one user. [`output_files`]: the names of a task's streams.
 //! - [`convert`]: checked conversions between wire resources and [`allotment_types`].
 //!
-//! What the messages mean is written in the `.proto` files beside this crate.
+//! The messages are documented in this crate's `.proto` files.
 
 #[allow(
     clippy::all,
@@ -76,28 +77,30 @@ pub use generated::mesos::v1::executor;
 pub use generated::mesos::v1::master;
 pub use generated::mesos::v1::scheduler;
 
-/// The largest message that any Allotment service accepts, in bytes, but for the two below.
+/// The largest message that an Allotment service accepts, in bytes, except for the two limits
+/// below.
 ///
-/// A launch of a few thousand tasks fits; a hostile peer cannot make a process allocate more.
+/// A launch of a few thousand tasks fits, and a hostile peer cannot make a process allocate more.
 pub const MESSAGE_LEN_MAX: usize = 16 * 1024 * 1024;
 
 /// The largest message that a master accepts on the stream of a framework or an agent.
 ///
-/// An ACCEPT describes all that is to start on one agent, and nobody can cut it in two: its offers
-/// are gone with the first half. What a master itself says is never above [`MESSAGE_LEN_MAX`].
+/// An ACCEPT describes everything to launch on one agent and cannot be split, because the first
+/// half would consume its offers. The master's own messages never exceed [`MESSAGE_LEN_MAX`].
 pub const CALL_LEN_MAX: usize = 64 * 1024 * 1024;
 
-/// The largest answer that an operator's client accepts: tens of thousands of tasks with what each said
-/// last.
+/// The largest response that an operator client accepts: tens of thousands of tasks with their
+/// latest status messages.
 pub const ANSWER_LEN_MAX: usize = 512 * 1024 * 1024;
 
 /// The largest description of one task, or of a group with its executor, that a master launches.
 ///
-/// With what comes beside it, it goes in one message to its agent, and from there to the launcher.
+/// With its accompanying fields, it must fit in one message to the agent, and in one from there to
+/// the launcher.
 pub const TASK_LEN_MAX: usize = 15 * 1024 * 1024;
 
-/// Software version, as every role reports it: dotted integers, which Mesos clients parse.
+/// The software version that every component reports: dotted integers, which Mesos clients parse.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// The version that the Mesos HTTP APIs report. Clients enable features by it.
+/// The version that the Mesos HTTP APIs report. Clients enable features based on it.
 pub const MESOS_VERSION: &str = "1.11.0";

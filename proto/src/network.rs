@@ -28,7 +28,8 @@ pub const SEARCH: &str = "allot.dns.search";
 /// A task label: with the value `true`, other teams' containers cannot connect to its container.
 pub const CLOSED: &str = "allot.network.closed";
 
-/// A task label: with the value `framework`, the task is not ready until its framework says so.
+/// A task label: with the value `framework`, the task is not ready until its framework reports it
+/// as ready.
 pub const READINESS: &str = "allot.readiness";
 
 /// A framework label, which a task label overrides: with the value `migrate`, a drain leaves the

@@ -4,11 +4,11 @@
 //! A read of `stdout` still returns the stream, and `./stdout` returns the task's file. Older agents
 //! ignore the variable, and have no hidden files.
 
-/// The agent removes it from the environment.
+/// The environment variable that enables hidden names. The agent removes it from the environment.
 pub const HIDE_VARIABLE: &str = "CONTAINER_LOGGER_HIDE_FILES";
 /// The usual files for standard output and error.
 pub const PLAIN: [&str; 2] = ["stdout", "stderr"];
-/// The start of the hidden names.
+/// The prefix of the hidden names.
 pub const PREFIX: &str = ".allot.";
 /// The hidden files for standard output and error.
 pub const HIDDEN: [&str; 2] = [".allot.stdout", ".allot.stderr"];

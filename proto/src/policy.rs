@@ -1,6 +1,6 @@
-//! What a running task tells the master for reservation and preemption.
+//! The policy that a running task declares to the master for reservation and preemption.
 //!
-//! The policy travels in task labels, so that any framework can set it and agents report it to a
+//! The policy is carried in task labels, so that any framework can set it and agents report it to a
 //! new leader.
 
 use std::collections::BTreeMap;
@@ -24,14 +24,14 @@ pub const KEY_LEN_MAX: usize = 1024;
 /// How long a task is expected to run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum RunTime {
-    /// It may or may not end.
+    /// The task may or may not terminate.
     #[default]
     Unknown,
-    /// It ends by itself, like a batch job.
+    /// The task terminates by itself, like a batch job.
     Finite,
-    /// It ends within this time.
+    /// The task terminates within this time.
     AtMost(Duration),
-    /// It runs until it is stopped, like a service. No reservation waits for it.
+    /// The task runs until it is stopped, like a service. No reservation waits for it.
     Unlimited,
 }
 
@@ -74,11 +74,11 @@ impl RunTime {
 pub struct TaskPolicy {
     /// Tasks with a lower priority are preempted first.
     pub priority: i32,
-    /// How long it is expected to run.
+    /// How long the task is expected to run.
     pub run_time: RunTime,
-    /// The key of the demand that its launch serves.
+    /// The key of the demand that the task's launch satisfies.
     pub demand: Option<String>,
-    /// The disruption budget that it belongs to.
+    /// The disruption budget that the task belongs to.
     pub budget: Option<String>,
 }
 

@@ -12,18 +12,18 @@ pub const EPHEMERAL: &str = "allot.ephemeral";
 pub const ENDS_AT: &str = "allot.ends_at";
 /// The attribute with the host from which an agent's Slurm job was submitted.
 pub const SUBMIT_HOST: &str = "allot.submit_host";
-/// The start of the id of a pool's model agent. The pool's name follows.
+/// The id prefix of a pool's model agent. The pool's name follows it.
 pub const MODEL_PREFIX: &str = "pool.";
 /// The path that permissions for pools refer to, as in `administer:/pools`.
 pub const SCOPE: &str = "/pools";
-/// The start of the name in a machine's certificate. The machine's name follows.
+/// The prefix of the name in a machine's certificate. The machine's name follows it.
 pub const CERTIFICATE_PREFIX: &str = "machine+";
-/// The most pools of a cluster.
+/// The maximum number of pools in a cluster.
 pub const POOLS_MAX: usize = 100;
-/// The most machines of all pools together. Each needs a row in the access table.
+/// The maximum number of machines across all pools. Each needs a row in the access table.
 pub const MACHINES_MAX: u32 = 4000;
 
-/// Whether an agent id in a plan stands for a pool, and not for a running agent.
+/// Whether an agent id in a plan represents a pool, and not a running agent.
 pub fn is_model(agent: &str) -> bool {
     agent.starts_with(MODEL_PREFIX)
 }

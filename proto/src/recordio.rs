@@ -1,39 +1,40 @@
-//! RecordIO: a stream of records, each after its length in decimal and a newline.
+//! RecordIO: a stream of records, each preceded by its length in decimal and a newline.
 //!
-//! Mesos' event streams are framed so. Some clients need a record's length and bytes in one
+//! Mesos' event streams use this framing. Some clients need a record's length and bytes in one
 //! chunk, hence [`frame`].
 
 /// A length has at most this many digits.
 const DIGITS_MAX: usize = 20;
 
-/// One record as it goes out.
+/// Prefixes a record with its length.
 pub fn frame(record: &[u8]) -> Vec<u8> {
     let mut framed = format!("{}\n", record.len()).into_bytes();
     framed.extend_from_slice(record);
     framed
 }
 
-/// Why bytes are no records; the stream cannot go on.
+/// A framing error, after which the stream cannot continue.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
-    /// What stands where a length should is none.
+    /// The length prefix is invalid.
     #[error("a record must start with its length in decimal digits and a newline")]
     NoLength,
-    /// More than the reader takes.
+    /// The record exceeds the reader's limit.
     #[error("a record has {len} bytes, and the limit is {max}")]
     TooLong {
-        /// The length it announced.
+        /// The record's declared length.
         len: u64,
-        /// The most that is taken.
+        /// The reader's limit.
         max: usize,
     },
 }
 
-/// Takes bytes in as they come and gives records out.
+/// An incremental decoder that buffers received bytes and yields complete records.
 #[derive(Debug)]
 pub struct Reader {
     bytes: Vec<u8>,
-    /// How many of them were taken. Removing each record at once would take quadratic time.
+    /// The number of buffered bytes already consumed. Removing each record immediately would take
+    /// quadratic time.
     taken: usize,
     max: usize,
 }
@@ -48,7 +49,7 @@ impl Reader {
         }
     }
 
-    /// Appends what was received.
+    /// Appends received bytes.
     pub fn extend(&mut self, bytes: &[u8]) {
         self.bytes.drain(..std::mem::take(&mut self.taken));
         self.bytes.extend_from_slice(bytes);
@@ -57,7 +58,7 @@ impl Reader {
     /// The next complete record, if there is one.
     ///
     /// # Errors
-    /// [`RecordError`] when what came is no record; nothing after it can be understood.
+    /// [`RecordError`] if the framing is invalid. The rest of the stream cannot be decoded.
     pub fn take(&mut self) -> Result<Option<Vec<u8>>, RecordError> {
         let unread = self.bytes.get(self.taken..).unwrap_or_default();
         let line = unread.iter().take(DIGITS_MAX + 1);

@@ -6,7 +6,7 @@ use crate::allot::{UsageAccount, UsageAmounts};
 
 /// The task label in which a framework names the submitting user.
 pub const OWNER_LABEL: &str = "allot.owner";
-/// The most lines in one report.
+/// The maximum number of lines in one report.
 pub const REPORT_LINES_MAX: usize = 1000;
 /// The resolution of accounting, in seconds.
 pub const HOUR: u64 = 3600;

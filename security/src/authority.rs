@@ -1,7 +1,7 @@
-//! The certificate authority of a cluster.
+//! The certificate authority (CA) of a cluster.
 //!
-//! Keys are P-256: the defaults of the library are P-384, whose handshakes cost twenty times as
-//! much. Certificates begin an hour early, for machines whose clock is behind.
+//! Keys are P-256. The library's default is P-384, whose handshakes cost twenty times as much.
+//! Certificates are backdated by an hour, for machines whose clock is behind.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -20,16 +20,16 @@ use time::OffsetDateTime;
 
 use crate::identity::Identity;
 
-/// How long an authority is trusted: longer than a cluster lives.
+/// The validity of a CA certificate: longer than a cluster lives.
 const ROOT_LIFE: Duration = Duration::from_secs(20 * 365 * 24 * 3600);
-/// How long anybody else's certificate is: it is renewed after half of it.
+/// The validity of every other certificate. It is renewed after half of this time.
 pub const LEAF_LIFE: Duration = Duration::from_secs(90 * 24 * 3600);
-/// By how much a clock may be behind.
+/// How far a clock may be behind.
 const BACKDATED: Duration = Duration::from_secs(3600);
-/// A point of P-256, uncompressed.
+/// The length of an uncompressed P-256 point.
 const PUBLIC_KEY_LEN: usize = 65;
 
-/// Something that cannot be signed or read.
+/// An error in signing or parsing a certificate.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct AuthorityError(String);
@@ -40,7 +40,7 @@ impl From<rcgen::Error> for AuthorityError {
     }
 }
 
-/// Who signs the certificates of a cluster.
+/// The CA that signs the certificates of a cluster.
 #[derive(Debug)]
 pub struct Authority {
     id: String,
@@ -48,14 +48,15 @@ pub struct Authority {
     key: KeyPair,
 }
 
-/// Whom a certificate is for.
+/// The subject of a certificate.
 #[derive(Debug, Clone)]
 pub struct Leaf<'a> {
-    /// His public key, from [`crate::credentials::Key::public`].
+    /// The subject's public key, from [`crate::credentials::Key::public`].
     pub public_key: &'a [u8],
-    /// Who he is.
+    /// The subject's identity.
     pub identity: &'a Identity,
-    /// The names and addresses under which he serves, for clients that know nothing of identities.
+    /// The host names and addresses at which the subject serves, for clients that do not check
+    /// identities.
     pub hosts: &'a [String],
 }
 
@@ -72,10 +73,10 @@ impl PublicKeyData for PublicKey<'_> {
 }
 
 impl Authority {
-    /// A new one.
+    /// Creates a new CA.
     ///
     /// # Errors
-    /// The system gives no random numbers.
+    /// The system's random number generator fails.
     pub fn make(now: Timestamp) -> Result<Self, AuthorityError> {
         let id = random_hex(8)?;
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
@@ -87,11 +88,10 @@ impl Authority {
         })
     }
 
-    /// The one that was written down: its [`Self::id`], its [`Self::certificate`] and its
-    /// [`Self::key`].
+    /// Loads a persisted CA from its [`Self::id`], its [`Self::certificate`] and its [`Self::key`].
     ///
     /// # Errors
-    /// The key is none.
+    /// The key is invalid.
     pub fn open(id: &str, certificate: &[u8], key: &[u8]) -> Result<Self, AuthorityError> {
         let key = KeyPair::try_from(key)?;
         Ok(Self {
@@ -101,12 +101,12 @@ impl Authority {
         })
     }
 
-    /// Tells it from others.
+    /// The id that distinguishes it from other CAs.
     pub fn id(&self) -> &str {
         &self.id
     }
 
-    /// What everybody trusts.
+    /// The root certificate that all components trust.
     pub fn certificate(&self) -> &CertificateDer<'static> {
         &self.certificate
     }
@@ -120,10 +120,10 @@ impl Authority {
         Ok(Issuer::new(params(&self.id, &self.key, now)?, &self.key))
     }
 
-    /// A certificate that begins `now` and is good for `life`.
+    /// Signs a certificate that is valid from `now` for `life`.
     ///
     /// # Errors
-    /// The public key or a host makes no sense.
+    /// The public key or a host is invalid.
     pub fn sign(
         &self,
         leaf: &Leaf<'_>,
@@ -160,7 +160,7 @@ impl Authority {
         Ok(signed.der().clone())
     }
 
-    /// Asks another authority to vouch for this one, in PEM (RFC 2986).
+    /// A certificate signing request for this CA, in PEM (RFC 2986), for an external CA to sign.
     ///
     /// # Errors
     /// The key cannot sign.
@@ -169,11 +169,11 @@ impl Authority {
         Ok(request.pem()?)
     }
 
-    /// Whether somebody else vouches for this authority with the first of these, and each of the others
-    /// for the one before it.
+    /// Checks that the first certificate of `chain` certifies this CA, and that each further one
+    /// signs the one before it.
     ///
     /// # Errors
-    /// What is wrong with them.
+    /// A description of the problem with the chain.
     pub fn is_certified_by(
         &self,
         chain: &[CertificateDer<'_>],
@@ -209,11 +209,11 @@ impl Authority {
         })
     }
 
-    /// Vouches for the authority that comes after this one: who trusts this one alone believes the
-    /// other's certificates, too.
+    /// Cross-signs the next CA, so that a peer that trusts only this one also accepts the next
+    /// one's certificates.
     ///
     /// # Errors
-    /// The system gives no random numbers.
+    /// The system's random number generator fails.
     pub fn vouch_for(
         &self,
         next: &Self,
@@ -233,7 +233,8 @@ fn params(id: &str, key: &KeyPair, now: Timestamp) -> Result<CertificateParams, 
 
 fn names(id: &str, key: &KeyPair) -> CertificateParams {
     let mut params = CertificateParams::default();
-    // As other authorities name a key: where one of them vouches for this one, clients compare it.
+    // The key identifier is computed as other CAs do, because clients compare it if one of them
+    // signs this CA.
     let hash = digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, key.public_key_raw());
     params.key_identifier_method = KeyIdMethod::PreSpecified(hash.as_ref().to_vec());
     params.distinguished_name = DistinguishedName::new();
@@ -245,7 +246,8 @@ fn names(id: &str, key: &KeyPair) -> CertificateParams {
     params
 }
 
-/// Also gives it a serial number: the library makes one of the key, which a renewal may keep.
+/// Sets the validity period and a random serial number. The library would derive the serial from
+/// the key, which a renewal may keep.
 fn date(
     params: &mut CertificateParams,
     now: Timestamp,
@@ -253,7 +255,7 @@ fn date(
 ) -> Result<(), AuthorityError> {
     let mut serial = [0; 16];
     fill(&mut serial)?;
-    // Positive, and not shorter than it looks.
+    // Keeps the number positive and at its full length.
     serial[0] = serial[0] & 0x3f | 0x40;
     params.serial_number = Some(SerialNumber::from_slice(&serial));
     let at = |at: Timestamp| {
@@ -271,17 +273,17 @@ pub(crate) fn fill(bytes: &mut [u8]) -> Result<(), AuthorityError> {
     filled.map_err(|_| AuthorityError("the system's random number generator failed".to_owned()))
 }
 
-/// So many random bytes, in hexadecimal digits.
+/// Returns this many random bytes as hexadecimal digits.
 ///
 /// # Errors
-/// The system gives no random numbers.
+/// The system's random number generator fails.
 pub fn random_hex(bytes: usize) -> Result<String, AuthorityError> {
     let mut random = vec![0; bytes];
     fill(&mut random)?;
     Ok(hex(&random))
 }
 
-/// Bytes in hexadecimal digits.
+/// Encodes bytes as hexadecimal digits.
 pub fn hex(bytes: &[u8]) -> String {
     use std::fmt::Write as _;
     bytes.iter().fold(String::new(), |mut text, byte| {

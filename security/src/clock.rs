@@ -1,10 +1,10 @@
-//! The one place of this crate that reads a clock.
+//! The only place in this crate that reads a clock.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use allotment_types::Timestamp;
 
-/// Now.
+/// The current time.
 #[expect(
     clippy::disallowed_methods,
     reason = "certificates are checked at the edge, by the machine's own time"

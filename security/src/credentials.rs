@@ -1,8 +1,9 @@
-//! What a process has to show, and whom it trusts: one file, and one holder for both directions.
+//! A process' key, certificate and trusted CAs: one file, and one holder for both incoming and
+//! outgoing connections.
 //!
-//! The file is PEM: the private key, the certificate, and the authorities. `curl --cacert FILE
-//! --cert FILE` takes it as it is. A holder may be empty; then everything is in the clear. What it
-//! holds is exchanged while connections go on.
+//! The file is PEM: the private key, the certificate, and the CA certificates.
+//! `curl --cacert FILE --cert FILE` accepts it unchanged. A holder may be empty, and then
+//! everything is plaintext. Its contents can be replaced while connections stay open.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -28,13 +29,13 @@ use crate::site;
 use crate::tickets::Tickets;
 use crate::verify::{Anybody, Servers, Trust, fingerprint};
 
-/// Names the file for programs that know no flag.
+/// The environment variable that names the file, for programs that have no flag for it.
 pub const VARIABLE: &str = "ALLOT_CREDENTIALS";
 
 const PRIVATE_KEY: &str = "PRIVATE KEY";
 const CERTIFICATE: &str = "CERTIFICATE";
 
-/// Why credentials cannot be used.
+/// The reason why credentials cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct CredentialsError(String);
@@ -57,43 +58,44 @@ impl From<rustls::Error> for CredentialsError {
     }
 }
 
-/// The key of somebody who has no certificate yet.
+/// The key pair of a principal that has no certificate yet.
 #[derive(Debug)]
 pub struct Key(KeyPair);
 
 impl Key {
-    /// A new one.
+    /// Generates a key pair.
     ///
     /// # Errors
-    /// The system gives no random numbers.
+    /// The system's random number generator fails.
     pub fn make() -> Result<Self, CredentialsError> {
         let made = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256);
         Ok(Self(made.map_err(AuthorityError::from)?))
     }
 
-    /// What the authority signs.
+    /// The public key, which the CA signs.
     pub fn public(&self) -> &[u8] {
         self.0.der_bytes()
     }
 
-    /// In PKCS #8.
+    /// The private key, in PKCS #8.
     pub fn into_private(self) -> Vec<u8> {
         self.0.serialized_der().to_vec()
     }
 }
 
-/// What is in the file.
+/// The contents of a credentials file.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Material {
-    /// The private key, in PKCS #8; empty: it knows the cluster and is nobody there.
+    /// The private key, in PKCS #8. If it is empty, the process trusts the cluster but has no
+    /// identity in it.
     pub key: Vec<u8>,
-    /// The certificate, and what leads from it to an authority.
+    /// The certificate, followed by its intermediates up to a CA.
     pub chain: Vec<CertificateDer<'static>>,
-    /// The authorities to trust.
+    /// The trusted CA certificates.
     pub roots: Vec<CertificateDer<'static>>,
-    /// The masters that were there, `host:port` each.
+    /// The `host:port` of each last known master.
     pub masters: Vec<String>,
-    /// From when to when the certificate is good.
+    /// The start and the end of the certificate's validity.
     pub valid: (Timestamp, Timestamp),
 }
 
@@ -108,7 +110,7 @@ fn is_root(certificate: &CertificateDer<'_>) -> bool {
 }
 
 impl Material {
-    /// Whose certificate it is.
+    /// The identity in the certificate.
     pub fn identity(&self) -> Option<Identity> {
         let leaf = EndEntityCert::try_from(self.chain.first()?).ok()?;
         leaf.valid_uri_names().find_map(Identity::parse)
@@ -137,10 +139,10 @@ impl Material {
         text
     }
 
-    /// Back from a file.
+    /// Parses the text of a file.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A description of the defect.
     pub fn from_pem(text: &str) -> Result<Self, CredentialsError> {
         let wrong = |what: &str| {
             CredentialsError(format!(
@@ -197,7 +199,7 @@ impl Material {
     /// Reads a file.
     ///
     /// # Errors
-    /// It cannot be read, or holds something else.
+    /// It cannot be read, or does not contain credentials.
     pub fn read(file: &Path) -> Result<Self, CredentialsError> {
         let text = std::fs::read_to_string(file).map_err(|error| {
             CredentialsError(format!(
@@ -209,15 +211,15 @@ impl Material {
             .map_err(|error| CredentialsError(format!("{}: {error}", file.display())))
     }
 
-    /// Writes it so that only its owner may read it, whole or not at all.
+    /// Writes the file atomically, readable only by its owner.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     pub fn write(&self, file: &Path) -> std::io::Result<()> {
         let folder = file.parent().filter(|f| !f.as_os_str().is_empty());
         let folder = folder.unwrap_or_else(|| Path::new("."));
         std::fs::create_dir_all(folder)?;
-        // Commands that run side by side may write at the same time.
+        // Concurrent commands may write at the same time.
         let mut unfinished = tempfile::Builder::new()
             .prefix(".credentials-")
             .tempfile_in(folder)?;
@@ -232,12 +234,12 @@ impl Material {
     }
 }
 
-/// What connections are made with.
+/// The credentials, with the TLS configurations built from them.
 #[derive(Debug, Clone)]
 struct Loaded {
     material: Material,
     server: Option<Arc<ServerConfig>>,
-    /// For each kind that may answer.
+    /// One for each kind of server.
     clients: [Arc<ClientConfig>; 4],
 }
 
@@ -245,7 +247,8 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
     let make = || {
         let mut provider = ring::default_provider();
-        // First what takes the least time: ten thousand agents come at once when a leader dies.
+        // The fastest algorithms come first: ten thousand agents connect at once when a leader
+        // dies.
         provider.kx_groups = vec![kx_group::SECP256R1, kx_group::X25519, kx_group::SECP384R1];
         let suites = &mut provider.cipher_suites;
         suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
@@ -280,7 +283,7 @@ impl Loaded {
     fn new(material: Material, tickets: &Tickets) -> Result<Self, CredentialsError> {
         let shows = (!material.key.is_empty()).then_some(&material);
         let server = shows.map(|material| {
-            // With the authority: newcomers know its fingerprint alone.
+            // The chain includes the CA, because enrolling clients know only its fingerprint.
             let chain = material.chain.iter().chain(&material.roots).cloned();
             let own = CertifiedKey::from_der(chain.collect(), key(material), &provider())?;
             let mut config = ServerConfig::builder_with_provider(provider())
@@ -303,13 +306,13 @@ impl Loaded {
     }
 }
 
-/// Holds what a process shows and trusts; clones hold the same.
+/// Holds a process' certificate and trusted CAs. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub struct Credentials {
     held: Arc<RwLock<Option<Arc<Loaded>>>>,
-    /// Where they are written when they are renewed.
+    /// The file to which renewed credentials are written.
     file: Option<Arc<PathBuf>>,
-    /// Somebody renews them.
+    /// A task is renewing them.
     are_kept: Arc<AtomicBool>,
     /// The host names to request in a renewal.
     hosts: Arc<RwLock<Vec<String>>>,
@@ -318,7 +321,7 @@ pub struct Credentials {
     tickets: Tickets,
 }
 
-/// Whoever has it renews the credentials that it is of.
+/// A guard whose holder is responsible for renewing the credentials.
 #[derive(Debug)]
 pub struct Keeping(Arc<AtomicBool>);
 
@@ -328,7 +331,7 @@ impl Drop for Keeping {
     }
 }
 
-/// One holder is as good as another that holds the same.
+/// Two holders are equal if they hold the same material.
 impl PartialEq for Credentials {
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.held, &other.held) || self.material() == other.material()
@@ -338,25 +341,25 @@ impl PartialEq for Credentials {
 impl Eq for Credentials {}
 
 impl Credentials {
-    /// Shows nothing and trusts nobody, until something is installed.
+    /// An empty holder, with no certificate and no trusted CA until credentials are installed.
     pub fn none() -> Self {
         Self::default()
     }
 
-    /// Holds this.
+    /// A holder of this material.
     ///
     /// # Errors
-    /// It cannot be used.
+    /// The material cannot be used.
     pub fn new(material: Material) -> Result<Self, CredentialsError> {
         let made = Self::default();
         made.install(material)?;
         Ok(made)
     }
 
-    /// Holds what is in a file, and writes there what comes after it.
+    /// Loads the credentials in a file, and writes later renewals to it.
     ///
     /// # Errors
-    /// It cannot be read or used.
+    /// The file cannot be read or used.
     pub fn read(file: &Path) -> Result<Self, CredentialsError> {
         let made = Self::new(Material::read(file)?)?;
         Ok(Self {
@@ -365,7 +368,7 @@ impl Credentials {
         })
     }
 
-    /// An empty holder that writes to a file what is installed.
+    /// An empty holder that writes renewed credentials to a file.
     pub fn kept_in(file: &Path) -> Self {
         Self {
             file: Some(Arc::new(file.to_owned())),
@@ -373,8 +376,8 @@ impl Credentials {
         }
     }
 
-    /// Those of this process: what [`Self::use_for_process`] said, else the file that the environment
-    /// variable [`VARIABLE`] names, else none.
+    /// The credentials of this process: those set by [`Self::use_for_process`], else those in the
+    /// file that the environment variable [`VARIABLE`] names, else none.
     ///
     /// # Errors
     /// The file cannot be read or used.
@@ -386,16 +389,16 @@ impl Credentials {
         held.as_ref().map_err(Clone::clone)
     }
 
-    /// What the libraries of this process show from now on. Only the first call counts, and only
-    /// before anybody asked.
+    /// Sets the credentials that the libraries in this process use. Only the first call has an
+    /// effect, and only before they are first read.
     pub fn use_for_process(self) {
         let _ = OF_PROCESS.set(Ok(self));
     }
 
-    /// From now on new connections are made with this, in both directions.
+    /// Uses this material for all new connections, in both directions.
     ///
     /// # Errors
-    /// It cannot be used; what was there stays.
+    /// The material cannot be used. The previous credentials stay in use.
     pub fn install(&self, material: Material) -> Result<(), CredentialsError> {
         let loaded = Arc::new(Loaded::new(material, &self.tickets)?);
         *self.held.write().unwrap_or_else(PoisonError::into_inner) = Some(loaded);
@@ -403,10 +406,10 @@ impl Credentials {
         Ok(())
     }
 
-    /// The same, and writes it down first. Blocks.
+    /// Like `install`, but writes the file first. Blocks.
     ///
     /// # Errors
-    /// It cannot be used or written.
+    /// The material cannot be used or written.
     pub fn renew(&self, material: Material) -> Result<(), CredentialsError> {
         if let Some(file) = &self.file {
             material.write(file).map_err(|error| {
@@ -491,33 +494,34 @@ impl Credentials {
             .clone()
     }
 
-    /// For whoever wants to renew them as long as he lives; `None`: somebody does.
+    /// Claims the job of renewing the credentials until the guard is dropped. `None` if another
+    /// task has it.
     pub fn keeping(&self) -> Option<Keeping> {
         let were_kept = self.are_kept.swap(true, Ordering::Relaxed);
         (!were_kept).then(|| Keeping(Arc::clone(&self.are_kept)))
     }
 
-    /// Servers that share a secret know whoever proved himself to any of them.
+    /// Shares TLS session tickets: servers with the same secret resume each other's sessions.
     pub fn share_tickets(&self, secret: &str) {
         self.tickets.share(secret);
     }
 
-    /// Shows nothing and trusts nobody any more.
+    /// Drops the certificate and the trusted CAs.
     pub fn forget(&self) {
         *self.held.write().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    /// Where they are written down.
+    /// The file in which they are stored.
     pub fn file(&self) -> Option<&Path> {
         self.file.as_ref().map(|file| file.as_path())
     }
 
-    /// Whether there are any.
+    /// Whether credentials are installed.
     pub fn are_there(&self) -> bool {
         self.held().is_some()
     }
 
-    /// What is held.
+    /// The installed material.
     pub fn material(&self) -> Option<Material> {
         self.held().map(|held| held.material.clone())
     }
@@ -546,11 +550,11 @@ impl Credentials {
 
 static OF_PROCESS: OnceLock<Result<Credentials, CredentialsError>> = OnceLock::new();
 
-/// What a newcomer connects with who has seen nothing of a cluster but the fingerprint of its
-/// authority.
+/// The TLS configuration of an enrolling client, which knows only the fingerprint of the cluster's
+/// CA.
 ///
 /// # Errors
-/// The library refuses.
+/// The TLS library rejects the configuration.
 pub(crate) fn newcomer(fingerprint: &str) -> Result<Arc<ClientConfig>, CredentialsError> {
     Ok(client(Trust::Fingerprint(fingerprint.into()), None)?)
 }

@@ -1,6 +1,8 @@
-//! Connections counted by address, so that one stranger cannot use up a server's open files.
+//! Counts connections by address, so that one unauthenticated client cannot use up a server's open
+//! files.
 //!
-//! `127.0.0.1` and `::1` have no limit: a proxy on the same machine speaks for many.
+//! `127.0.0.1` and `::1` have no limit, because a proxy on the same machine connects for many
+//! clients.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -11,10 +13,10 @@ use tokio::sync::oneshot;
 
 /// Above the thousand listeners that *services* is measured with.
 const PER_ADDRESS_MAX: usize = 1024;
-/// Where a process may open few files, one address gets this part of them.
+/// If a process may open only few files, one address gets this fraction of them.
 const PART_OF_FILES: u64 = 8;
 
-/// Connections of one kind.
+/// The limiter for one kind of connection.
 #[derive(Debug, Clone)]
 pub(crate) struct Crowd {
     kind: &'static str,
@@ -34,14 +36,14 @@ struct Held {
     was_logged: bool,
 }
 
-/// Who goes when an address has all that it may.
+/// The connection that is closed when an address has reached its limit.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Yields {
     Oldest,
     Newest,
 }
 
-/// Counts until it is dropped.
+/// One connection's slot. It counts until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Place {
     crowd: Crowd,
@@ -66,7 +68,8 @@ impl Crowd {
         self.places.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// `None`: there is no room, and the newest yields.
+    /// Takes a slot. Returns `None` if there is no room and the newest connection is the one to
+    /// close.
     pub(crate) fn enter(&self, address: IpAddr, yields: Yields) -> Option<Place> {
         let address = address.to_canonical();
         let is_local = address == Ipv4Addr::LOCALHOST || address == Ipv6Addr::LOCALHOST;
@@ -101,7 +104,7 @@ impl Crowd {
 }
 
 impl Place {
-    /// Waits until a newer connection has taken it.
+    /// Waits until a newer connection has taken this slot.
     pub(crate) async fn lost(mut self) {
         let _ = (&mut self.kept).await;
     }

@@ -1,7 +1,7 @@
-//! Connections to others: over TLS where there are credentials, in the clear where there are none.
+//! Outgoing connections: TLS if the process has credentials, and plaintext otherwise.
 //!
-//! Addresses are written `http://host:port` everywhere, as ever: what a process has to show decides
-//! how it speaks, so that an address means the same before and after a cluster is secured.
+//! Addresses are always written `http://host:port`. The process' credentials select the transport,
+//! so an address means the same before and after a cluster is secured.
 
 use std::io;
 use std::pin::Pin;
@@ -24,16 +24,16 @@ use tonic::transport::{Channel, Endpoint};
 use crate::credentials::{Credentials, CredentialsError, newcomer};
 use crate::identity::Kind;
 
-/// A connection that was made.
+/// An established connection.
 #[derive(Debug)]
 pub enum Stream {
-    /// Anybody on the way reads along.
+    /// Plaintext, which anyone on the path can read.
     Clear(TcpStream),
-    /// Nobody does.
+    /// Encrypted with TLS.
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-/// Connects to those of one kind; for [`Endpoint`] and for hyper's client.
+/// A connector to servers of one kind, for [`Endpoint`] and for hyper's client.
 #[derive(Debug, Clone)]
 pub struct Dial {
     trust: Trust,
@@ -50,12 +50,12 @@ impl Credentials {
     /// Connects to a server of this kind at `host:port`.
     ///
     /// # Errors
-    /// What the system or the server says, or why it is not the one.
+    /// An I/O or TLS error, or the reason why the server's identity was rejected.
     pub async fn open(&self, kind: Kind, host: &str, port: u16) -> io::Result<Stream> {
         open(self.client(kind), name_of(kind), host, port).await
     }
 
-    /// For clients that connect by themselves.
+    /// A connector for clients that open their own connections.
     pub fn dial(&self, kind: Kind) -> Dial {
         Dial {
             trust: Trust::Held(self.clone(), kind),
@@ -88,10 +88,10 @@ pub fn connect_clear(
 }
 
 impl Dial {
-    /// For somebody who knows nothing of a cluster but the fingerprint of its authority.
+    /// A connector for an enrolling client, which knows only the fingerprint of the cluster's CA.
     ///
     /// # Errors
-    /// The library refuses.
+    /// The TLS library rejects the configuration.
     pub fn newcomer(fingerprint: &str) -> Result<Self, CredentialsError> {
         Ok(Self {
             trust: Trust::Newcomer(newcomer(fingerprint)?),
@@ -107,7 +107,7 @@ impl Dial {
         Box::pin(endpoint.connect_with_connector(self))
     }
 
-    /// Gives up after this time.
+    /// Sets the connection timeout.
     #[must_use]
     pub const fn within(mut self, patience: Duration) -> Self {
         self.patience = Some(patience);
@@ -115,8 +115,10 @@ impl Dial {
     }
 }
 
-/// Said to the server, and checked by nobody: who answers is known by his certificate. All masters have
-/// one, because a ticket is shown to whoever has the name that it came from.
+/// The TLS server name. It is never checked, because a server is identified by its certificate.
+///
+/// All masters share one name, because a session ticket is presented only to the name that issued
+/// it.
 const fn name_of(kind: Kind) -> Option<&'static str> {
     match kind {
         Kind::Master => Some("master"),

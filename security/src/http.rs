@@ -1,7 +1,7 @@
-//! HTTP over any connection: a server, a client that keeps connections, and one question alone.
+//! HTTP over any connection: a server, a client with a connection pool, and a single request.
 //!
-//! Hyper is generic over stream, body and service, and is compiled anew for each combination in each
-//! crate that awaits it. Here each of them has one type, and futures leave in boxes.
+//! Hyper is generic over stream, body and service, and is compiled again for each combination in
+//! each crate that awaits it. Here each of them has one type, and the returned futures are boxed.
 
 use std::io;
 use std::pin::Pin;
@@ -23,7 +23,7 @@ use crate::incoming::{Incoming, Peer, PeerSocket};
 
 pub use axum::body::Body;
 
-/// What HTTP can be spoken over.
+/// A stream that can carry HTTP.
 pub trait Duplex: AsyncRead + AsyncWrite + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Send> Duplex for T {}
@@ -37,8 +37,8 @@ impl Connection for AnyStream {
 }
 
 impl Incoming {
-    /// Answers with `router` until `stop`, and then the requests that have begun. Beside each request
-    /// stands its [`Peer`] as axum's `ConnectInfo`.
+    /// Serves `router` until `stop`, and then finishes the requests in progress. Each request has
+    /// its [`Peer`] as axum's `ConnectInfo`.
     pub fn serve(
         self,
         router: Router,
@@ -62,7 +62,8 @@ impl Incoming {
     }
 }
 
-/// Sends one request in HTTP/1.1. The connection ends with the answer's body, unless it is upgraded.
+/// Sends one request in HTTP/1.1. The connection ends with the response's body, unless it is
+/// upgraded.
 pub fn ask(
     stream: AnyStream,
     request: Request<Body>,
@@ -75,17 +76,17 @@ pub fn ask(
     })
 }
 
-/// A client that keeps its connections.
+/// A client with a connection pool.
 #[derive(Debug, Clone)]
 pub struct Pool(Client<Connector, Body>);
 
 impl Pool {
-    /// To members of the cluster, in HTTP/1.1.
+    /// A client for members of the cluster, in HTTP/1.1.
     pub fn new(dial: Dial) -> Self {
         Self::with(&Client::builder(TokioExecutor::new()), dial)
     }
 
-    /// To members of the cluster, as `settings` say.
+    /// A client for members of the cluster, with these `settings`.
     pub fn with(settings: &Builder, dial: Dial) -> Self {
         Self(settings.build(Connector(Arc::new(move |uri| {
             let connecting = dial.clone().call(uri);
@@ -93,7 +94,7 @@ impl Pool {
         }))))
     }
 
-    /// To `http` and `https` addresses outside of the cluster, in HTTP/1.1.
+    /// A client for `http` and `https` addresses outside of the cluster, in HTTP/1.1.
     pub fn of_web(tls: rustls::ClientConfig) -> Self {
         let web = hyper_rustls::HttpsConnectorBuilder::new().with_tls_config(tls);
         let mut tcp = HttpConnector::new();
@@ -107,7 +108,7 @@ impl Pool {
         Self(Client::builder(TokioExecutor::new()).build(connector))
     }
 
-    /// Sends a request to its whole address, and follows nothing.
+    /// Sends a request to its absolute URI. Redirects are not followed.
     pub fn request(&self, request: Request<Body>) -> ResponseFuture {
         self.0.request(request)
     }

@@ -1,4 +1,4 @@
-//! The names in certificates: who somebody is, never what he may do.
+//! The names in certificates. They carry an identity, but never permissions.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,24 +6,24 @@ use std::str::FromStr;
 /// The longest name, in bytes.
 pub const NAME_MAX: usize = 128;
 
-/// What somebody is.
+/// The kind of a principal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
     /// A master of the cluster.
     Master,
     /// An agent.
     Agent,
-    /// A framework, or whatever else serves.
+    /// A service account: a framework, or any other program that serves.
     Program,
     /// A person.
     User,
 }
 
 impl Kind {
-    /// All of them.
+    /// All kinds.
     pub const ALL: [Self; 4] = [Self::Master, Self::Agent, Self::Program, Self::User];
 
-    /// The word for it.
+    /// The kind's name.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Master => "master",
@@ -49,12 +49,12 @@ impl FromStr for Kind {
     }
 }
 
-/// Somebody in a cluster.
+/// The identity of a principal in a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Identity {
-    /// The cluster that vouched for him.
+    /// The cluster whose CA issued the certificate.
     pub cluster: String,
-    /// What he is.
+    /// The kind of the principal.
     pub kind: Kind,
     /// The name in the certificate. [`Self::principal`] is the name without its generation.
     pub name: String,
@@ -87,12 +87,12 @@ impl Identity {
         split_generation(&self.name).0
     }
 
-    /// As it stands in a certificate: `allot://CLUSTER/user/alice`.
+    /// The URI in a certificate: `allot://CLUSTER/user/alice`.
     pub fn to_uri(&self) -> String {
         format!("{SCHEME}{}/{}/{}", self.cluster, self.kind, self.name)
     }
 
-    /// Back from a certificate.
+    /// Parses the URI in a certificate.
     pub fn parse(uri: &str) -> Option<Self> {
         let mut parts = uri.strip_prefix(SCHEME)?.split('/');
         let (cluster, kind, name) = (parts.next()?, parts.next()?, parts.next()?);
@@ -112,11 +112,11 @@ impl fmt::Display for Identity {
     }
 }
 
-/// Whether somebody may be called this. Names travel in certificates, headers and file names, so
-/// they are plain.
+/// Validates a principal's name. Names appear in certificates, headers and file names, so their
+/// characters are restricted.
 ///
 /// # Errors
-/// What a name may hold.
+/// A message that states the allowed characters.
 pub fn check_name(name: &str) -> Result<(), String> {
     let plain = |c: char| c.is_ascii_alphanumeric() || "._@+-".contains(c);
     let begins = name.starts_with(|c: char| c.is_ascii_alphanumeric());

@@ -1,8 +1,8 @@
-//! Connections on a port that takes TLS and clear text.
+//! Connections on a port that accepts both TLS and plaintext.
 //!
-//! The first byte tells them apart. In clear text nobody can say who he is, and what he may do then
-//! is for rights to say; so whoever is refused hears a sentence and not a broken connection. While
-//! there are no credentials nobody looks at the first byte.
+//! The first byte distinguishes them. A plaintext client is anonymous, and permissions decide what
+//! it may do. So a rejected client gets an error message rather than a broken connection. Without
+//! credentials, the first byte is not inspected.
 
 use std::io;
 use std::net::SocketAddr;
@@ -28,34 +28,35 @@ use crate::crowd::{Crowd, Place, Yields};
 use crate::identity::Identity;
 use crate::verify::{Worthless, identify};
 
-/// How long somebody may take to begin, and to prove who he is.
+/// How long a client may take to send its first byte and complete the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Begins every TLS connection.
+/// The first byte of every TLS connection.
 const TLS_HANDSHAKE: u8 = 0x16;
-/// Connections that are ready and not taken yet; beyond it they wait in their tasks.
+/// The number of ready connections that are queued for the server. Further ones wait in their
+/// tasks.
 const READY_MAX: usize = 1024;
 /// After a failure to accept, such as too many open files.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What somebody showed when he connected.
+/// The certificate that a client presented when it connected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Certified {
-    /// Nothing.
+    /// No certificate.
     Nobody,
-    /// A certificate that was good then.
+    /// A certificate that was valid at that time.
     Somebody(Arc<Identity>),
-    /// One that was not.
+    /// A certificate that was invalid.
     Worthless(Arc<Worthless>),
 }
 
-/// Who is at the other end of a connection; stands beside every request.
+/// The other end of a connection. It is attached to every request.
 #[derive(Debug, Clone)]
 pub struct Peer {
-    /// Where he connects from.
+    /// The client's address.
     pub address: SocketAddr,
-    /// Nobody reads along.
+    /// Whether the connection uses TLS.
     pub is_encrypted: bool,
-    /// Who he is.
+    /// The client's certificate, if any.
     pub certified: Certified,
 }
 
@@ -68,12 +69,12 @@ pub struct PeerSocket {
     pub inode: Option<u64>,
 }
 
-/// A connection that was taken.
+/// An accepted connection.
 #[derive(Debug)]
 pub struct Accepted {
     stream: Either,
     peer: Peer,
-    /// Among those without a certificate.
+    /// Its slot among the connections without a certificate.
     place: Option<Place>,
     /// For a peer with a certificate: this server's credentials, and which installation of them the
     /// certificate was last verified against.
@@ -86,21 +87,22 @@ enum Either {
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-/// Takes connections.
+/// Accepts connections.
 #[derive(Debug)]
 pub struct Incoming {
     listener: TcpListener,
     credentials: Credentials,
     ready: mpsc::Receiver<Accepted>,
     sender: mpsc::Sender<Accepted>,
-    /// Counted apart, and here the oldest yields: else a task could lock out the agent whose address
-    /// it shares.
+    /// Connections before their handshake. They are counted separately and the oldest is evicted,
+    /// because otherwise a task could lock out the agent whose address it shares.
     opening: Crowd,
     uncertified: Crowd,
 }
 
 impl Incoming {
-    /// On a port. What is installed in `credentials` later holds for connections after it.
+    /// Accepts connections on a listener. Credentials installed later apply to the connections
+    /// after that.
     pub fn new(listener: TcpListener, credentials: Credentials) -> Self {
         let (sender, ready) = mpsc::channel(READY_MAX);
         Self {
@@ -178,7 +180,7 @@ impl Incoming {
                     return;
                 }
             }
-            // The server is gone only when it stops.
+            // The receiver is dropped only when the server stops.
             let _ = sender.send(accepted).await;
         });
         None

@@ -1,29 +1,30 @@
-//! The word with which a machine or a person joins.
+//! The token with which a machine or a user joins.
 //!
-//! `ALLOT-1-FINGERPRINT-ID-SECRET@HOST:PORT`: the fingerprint is the authority's, so that a newcomer
-//! knows whom he tells the secret. The id is public: listings show it.
+//! Its form is `ALLOT-1-FINGERPRINT-ID-SECRET@HOST:PORT`. The fingerprint is the CA's, so that an
+//! enrolling client can verify the master before it sends the secret. The id is public: listings
+//! show it.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::authority::{AuthorityError, random_hex};
 
-/// Begins every token; the number counts its forms.
+/// The prefix of every token. The number is the format's version.
 const BEGIN: &str = "ALLOT-1-";
 const ID_LEN: usize = 8;
 const SECRET_LEN: usize = 32;
 const FINGERPRINT_LEN: usize = 64;
 
-/// A token, and the masters to take it to.
+/// A join token, and the masters that redeem it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Invitation {
-    /// Of the cluster's authority.
+    /// The fingerprint of the cluster's CA.
     pub fingerprint: String,
-    /// Tells it from other tokens.
+    /// The token's public id.
     pub id: String,
-    /// Proves it.
+    /// The token's secret.
     pub secret: String,
-    /// `host:port` each.
+    /// The `host:port` of each master.
     pub masters: Vec<String>,
 }
 
@@ -34,10 +35,10 @@ impl fmt::Debug for Invitation {
 }
 
 impl Invitation {
-    /// A new one, to a cluster whose authority has this fingerprint.
+    /// Creates a token for the cluster whose CA has this fingerprint.
     ///
     /// # Errors
-    /// The system gives no random numbers.
+    /// The system's random number generator fails.
     pub fn make(fingerprint: String, masters: Vec<String>) -> Result<Self, AuthorityError> {
         Ok(Self {
             fingerprint,
@@ -47,7 +48,7 @@ impl Invitation {
         })
     }
 
-    /// Whether a text is meant to be one.
+    /// Whether a text looks like a token, even a damaged one.
     pub fn is_meant(text: &str) -> bool {
         let begin = text.trim().get(..BEGIN.len() - 2);
         begin.is_some_and(|begin| begin.eq_ignore_ascii_case(&BEGIN[..BEGIN.len() - 2]))

@@ -1,21 +1,22 @@
-//! Who somebody is, how he proves it, and what he may do.
+//! Identities, authentication and access control.
 //!
-//! - [`identity`]: the names in certificates. [`authority`]: who makes certificates.
-//! - [`credentials`]: what a process has to show, in one file, exchanged while it runs.
-//! - [`invitation`]: the word with which a machine or a person joins.
-//! - [`rights`]: what somebody may do, and the sentence when he may not.
+//! - [`identity`]: the names in certificates. [`authority`]: the certificate authority (CA).
+//! - [`credentials`]: a process' key and certificates, in one file, replaceable while it runs.
+//! - [`invitation`]: the token with which a machine or a user joins.
+//! - [`rights`]: permissions, and the error message for a denial.
 //! - [`teams`]: team accounts, and access to tasks. [`cutoff`]: streams that end on revocation.
 //! - [`private`]: files that only their owner may read.
-//! - [`origin`]: requests that a browser sends for a foreign page.
-//! - [`verify`]: whether a certificate is worth anything now.
-//! - [`incoming`]: connections on a port that takes TLS and clear text; [`dial`]: the other side.
-//! - [`http`]: servers and clients on such connections. `crowd`: how many one stranger may have.
-//! - [`site`]: an operator's own certificate. `tickets`: whoever comes again. [`sealed`]: secrets at
-//!   rest.
+//! - [`origin`]: cross-origin requests from browsers.
+//! - [`verify`]: whether a certificate is currently valid.
+//! - [`incoming`]: connections on a port that accepts TLS and plaintext. [`dial`]: the client side.
+//! - [`http`]: servers and clients on such connections. `crowd`: the connection limit for one
+//!   address.
+//! - [`site`]: an operator's own certificate. `tickets`: TLS session resumption. [`sealed`]:
+//!   secrets at rest.
 //! - [`accounts`]: Unix accounts and groups of this host.
 //! - [`sigv4`]: AWS Signature Version 4.
 //!
-//! Who exists and what he was granted is the masters' to know: they keep it in their registry.
+//! The masters keep the principals and their permissions in their registry.
 
 pub mod accounts;
 pub mod authority;

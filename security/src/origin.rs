@@ -1,9 +1,9 @@
-//! Whether a browser sends a request for a page that is not the server's own.
+//! Detects requests that a browser sends for a page of another origin.
 //!
-//! Any page may have its visitor's browser post to any address, also to one that only he reaches, and
-//! with the password that the browser remembers. The browser then names the page in `Origin`, which
-//! programs do not send. A page may also let its own host name point at the server ("DNS rebinding");
-//! so without TLS a name counts only if the server knows it.
+//! Any page can make its visitor's browser post to any address, including one that only that
+//! visitor can reach, and with the password that the browser remembers. The browser then names the
+//! page in `Origin`, which programs do not send. A page can also point its own host name at the
+//! server ("DNS rebinding"), so without TLS a name is trusted only if the server knows it.
 
 use std::net::IpAddr;
 
@@ -20,7 +20,8 @@ pub fn addressed(request: &Request) -> Option<Authority> {
     host.or_else(|| request.uri().authority().cloned())
 }
 
-/// Whether no stranger can decide where `host` points: an address, `localhost`, or one of `names`.
+/// Whether no attacker can control where `host` points: it is an IP address, `localhost`, or one of
+/// `names`.
 pub fn is_own_host(host: &str, names: &[String]) -> bool {
     let host = host.trim_end_matches('.');
     host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
@@ -28,7 +29,8 @@ pub fn is_own_host(host: &str, names: &[String]) -> bool {
         || names.iter().any(|name| name.eq_ignore_ascii_case(host))
 }
 
-/// Whether a request may change something and comes from a foreign page. `names` are the server's.
+/// Whether a request may change something and comes from another origin. `names` are the server's
+/// host names.
 pub fn is_foreign(request: &Request, names: &[String]) -> bool {
     let origin = request.headers().get(header::ORIGIN);
     let Some(origin) = origin.filter(|_| !request.method().is_safe()) else {
@@ -38,20 +40,21 @@ pub fn is_foreign(request: &Request, names: &[String]) -> bool {
     let (Some((scheme, page)), Some(here)) = (origin, addressed(request)) else {
         return true;
     };
-    // Behind a proxy that rewrites `Host` only the browser knows. It says so to https alone.
+    // Behind a proxy that rewrites `Host`, only the browser knows the origin. It sends this header
+    // only over https.
     let site = request.headers().get("sec-fetch-site");
     let is_same = here == page || scheme == "https" && site.is_some_and(|s| s == "same-origin");
     !(is_same && (scheme == "https" || is_own_host(here.host(), names)))
 }
 
-/// The answer to such a request.
+/// The response to a cross-origin request.
 pub fn refusal() -> Response {
     let why = "cross-origin requests may not change the cluster; use the master's web UI, \
                `allot`, or a client that sends no `Origin`\n";
     (StatusCode::FORBIDDEN, why).into_response()
 }
 
-/// For `axum::middleware::from_fn`, on a port without a page of its own.
+/// Middleware for `axum::middleware::from_fn`, on a port that serves no web UI.
 pub async fn refuse_foreign_pages(request: Request, next: Next) -> Response {
     if is_foreign(&request, &[]) {
         return refusal();

@@ -1,34 +1,35 @@
-//! What somebody may do, and the sentence when he may not.
+//! Permissions, and the error message for a denial.
 //!
-//! Four rights, each with all before it: *view*, *run*, *operate*, *administer*. One is granted for
-//! the cluster, for a role with all below it (`run:eng`) or for an app and all below it
-//! (`run:/shop`). Unix users are granted apart (`as:hadoop`): who runs as another one has his files.
+//! There are four permissions, each of which includes those before it: *view*, *run*, *operate*,
+//! *administer*. Each is granted for the cluster, for a role and its subroles (`run:eng`), or for
+//! an app and everything below it (`run:/shop`). Unix users are granted separately (`as:hadoop`),
+//! because running as a user gives access to that user's files.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::identity::{Identity, Kind};
 
-/// What everybody is called who did not say who he is.
+/// The name of every unauthenticated caller.
 pub const ANONYMOUS: &str = "anonymous";
 
-/// How much somebody may do.
+/// A level of permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Right {
-    /// See what there is and what it does.
+    /// View objects and their state.
     View,
-    /// Start, stop and enter what runs, and read what it wrote.
+    /// Start and stop workloads, enter their containers, and read their output.
     Run,
-    /// Look after machines and shares.
+    /// Manage machines and shares.
     Operate,
-    /// Look after masters and rights.
+    /// Manage masters and permissions.
     Administer,
 }
 
 impl Right {
     const ALL: [Self; 4] = [Self::View, Self::Run, Self::Operate, Self::Administer];
 
-    /// The word for it.
+    /// The permission's name.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::View => "view",
@@ -39,36 +40,36 @@ impl Right {
     }
 }
 
-/// Where a right holds.
+/// The scope in which a permission applies.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scope {
-    /// Everywhere.
+    /// The whole cluster.
     Cluster,
-    /// In a role and those below it.
+    /// A role and its subroles.
     Role(String),
-    /// For an app or group of services and those below it, `/shop`.
+    /// An app or group of services and everything below it, such as `/shop`.
     App(String),
 }
 
-/// Something that somebody may do.
+/// A permission granted to a principal.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Grant {
-    /// A right, and where.
+    /// A permission with its scope.
     Do(Right, Scope),
-    /// Run tasks as this Unix user; `*`: as any.
+    /// Run tasks as this Unix user. `*` means any user.
     RunAs(String),
 }
 
-/// What somebody wants to do something to.
+/// The object of a permission check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Object<'a> {
-    /// All of it.
+    /// The whole cluster.
     Cluster,
     /// A role.
     Role(&'a str),
     /// An app or group of services, by its whole path.
     App(&'a str),
-    /// Whatever he may; the answer shows no more than that.
+    /// Any object on which the caller has the permission. The response must show only such objects.
     Something,
 }
 
@@ -145,29 +146,29 @@ impl FromStr for Grant {
     }
 }
 
-/// Somebody who asks for something.
+/// The caller of a request, with its identity and permissions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Caller {
-    /// Who he is; `None`: he did not say.
+    /// The caller's kind and name. `None` if the caller is anonymous.
     identity: Option<(Kind, String)>,
-    /// `None`: nobody looks at rights here.
+    /// `None` if permissions are not checked.
     grants: Option<Vec<Grant>>,
 }
 
-/// Why somebody may not.
+/// The reason why a caller was denied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Denied(String);
 
 impl Denied {
-    /// For another reason than a right.
+    /// A denial for a reason other than a missing permission.
     pub fn because(sentence: impl Into<String>) -> Self {
         Self(sentence.into())
     }
 }
 
 impl Caller {
-    /// Anybody, where rights are not looked at: in a cluster that is not secured.
+    /// An unrestricted caller, for a cluster that is not secured and checks no permissions.
     pub const fn anybody() -> Self {
         Self {
             identity: None,
@@ -175,7 +176,7 @@ impl Caller {
         }
     }
 
-    /// Somebody who did not say who he is, with what all such may do.
+    /// An unauthenticated caller, with the permissions of all anonymous callers.
     pub const fn anonymous(grants: Vec<Grant>) -> Self {
         Self {
             identity: None,
@@ -183,7 +184,7 @@ impl Caller {
         }
     }
 
-    /// Somebody who proved who he is.
+    /// An authenticated caller.
     pub fn new(kind: Kind, name: impl Into<String>, grants: Vec<Grant>) -> Self {
         Self {
             identity: Some((kind, name.into())),
@@ -191,32 +192,32 @@ impl Caller {
         }
     }
 
-    /// The same by his certificate.
+    /// A caller authenticated by a certificate.
     pub fn of(identity: &Identity, grants: Vec<Grant>) -> Self {
         Self::new(identity.kind, identity.principal(), grants)
     }
 
-    /// Whether rights are looked at.
+    /// Whether permissions are checked.
     pub const fn is_limited(&self) -> bool {
         self.grants.is_some()
     }
 
-    /// What he is, if he said it.
+    /// The caller's kind, if authenticated.
     pub fn kind(&self) -> Option<Kind> {
         self.identity.as_ref().map(|(kind, _)| *kind)
     }
 
-    /// What he is called, if he said it.
+    /// The caller's name, if authenticated.
     pub fn name(&self) -> Option<&str> {
         self.identity.as_ref().map(|(_, name)| name.as_str())
     }
 
-    /// What he was granted.
+    /// The caller's permissions.
     pub fn grants(&self) -> &[Grant] {
         self.grants.as_deref().unwrap_or_default()
     }
 
-    /// Whether he may.
+    /// Whether the caller has this permission on the object.
     pub fn can(&self, right: Right, object: Object<'_>) -> bool {
         let Some(grants) = &self.grants else {
             return true;
@@ -224,10 +225,10 @@ impl Caller {
         grants.iter().any(|grant| grant.covers(right, object))
     }
 
-    /// The same, with a sentence when he may not.
+    /// Like `can`, with an error message for a denial.
     ///
     /// # Errors
-    /// Which right is missing and who can grant it.
+    /// A message that names the missing permission and who can grant it.
     pub fn may(&self, right: Right, object: Object<'_>) -> Result<(), Denied> {
         if self.can(right, object) {
             return Ok(());
@@ -242,14 +243,15 @@ impl Caller {
     }
 
     /// Whether the caller may run tasks as this Unix user. Their own name and their team's account
-    /// need no grant, and an administrator may be anybody.
+    /// need no grant, and an administrator may run as any user.
     ///
     /// # Errors
-    /// Which right is missing and who can grant it.
+    /// A message that names the missing permission and who can grant it.
     pub fn may_run_as(&self, user: &str) -> Result<(), Denied> {
         let granted =
             |grant: &Grant| matches!(grant, Grant::RunAs(as_) if as_ == user || as_ == "*");
-        // Agents read `1000` and `root:x` as other users than one of that name.
+        // Agents interpret `1000` and `root:x` as other users than an account with that literal
+        // name.
         let is_reserved = ["root", "allot"].contains(&user)
             || user.starts_with("allot-")
             || user.contains(':')

@@ -1,14 +1,14 @@
-//! Secrets at rest: sealed with a key that is made of another secret.
+//! Secrets at rest, encrypted with a key that is derived from another secret.
 //!
-//! What is sealed under one name does not open under another, so that nobody who can write the
-//! store can move a secret to where it is shown.
+//! A value sealed under one name cannot be opened under another. So write access to the store is
+//! not enough to move a secret to a place where it would be revealed.
 
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::{digest, hkdf};
 
 use crate::authority::{AuthorityError, fill};
 
-/// Opens what one of the same secret sealed.
+/// An encryption key. It opens values that were sealed with the same secret.
 pub struct Seal(LessSafeKey);
 
 impl std::fmt::Debug for Seal {
@@ -18,7 +18,7 @@ impl std::fmt::Debug for Seal {
 }
 
 impl Seal {
-    /// Of a secret that nobody can guess: the masters' own.
+    /// Derives the key from an unguessable secret, the masters' own.
     pub fn of(secret: &str) -> Option<Self> {
         let salt = hkdf::Salt::new(hkdf::HKDF_SHA256, b"allotment registry");
         let made = salt.extract(secret.as_bytes());
@@ -26,10 +26,10 @@ impl Seal {
         Some(Self(LessSafeKey::new(UnboundKey::from(key))))
     }
 
-    /// Seals it under this name.
+    /// Encrypts a value and binds it to this name.
     ///
     /// # Errors
-    /// The system gives no random numbers.
+    /// The system's random number generator fails.
     pub fn close(&self, name: &str, open: &[u8]) -> Result<Vec<u8>, AuthorityError> {
         let mut nonce = [0; NONCE_LEN];
         fill(&mut nonce)?;
@@ -38,12 +38,12 @@ impl Seal {
         let closed =
             self.0
                 .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), name, &mut sealed);
-        // Fails for 64 GiB and more alone.
+        // Fails only for 64 GiB or more.
         closed.map_err(|_| rcgen::Error::RingUnspecified)?;
         Ok([&nonce[..], &sealed].concat())
     }
 
-    /// Opens what was sealed under this name with the same secret.
+    /// Decrypts a value that was sealed under this name with the same secret.
     pub fn open(&self, name: &str, sealed: &[u8]) -> Option<Vec<u8>> {
         let (nonce, sealed) = sealed.split_at_checked(NONCE_LEN)?;
         let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
@@ -55,14 +55,14 @@ impl Seal {
     }
 }
 
-/// What is kept of a random secret: it cannot be guessed, so one hash is enough.
+/// The stored form of a random secret. The secret cannot be guessed, so a single hash is enough.
 pub fn hash(secret: &str) -> Vec<u8> {
     digest::digest(&digest::SHA256, secret.as_bytes())
         .as_ref()
         .to_vec()
 }
 
-/// Whether `given` is the secret of this [`hash`]; takes the same time wherever they differ.
+/// Whether `given` is the secret with this [`hash`]. The comparison takes constant time.
 pub fn is_of(given: &str, hashed: &[u8]) -> bool {
     let given = hash(given);
     let mut differs = u8::from(given.len() != hashed.len());

@@ -26,11 +26,12 @@ pub const SERVICES: [&str; 2] = ["lambda", "logs"];
 /// How far a request's time may be from the server's.
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(15 * 60);
 
-/// Starts the error for an unknown or revoked key. The three texts are AWS's, and clients match them.
+/// The prefix of the error for an unknown or revoked key. The three texts are AWS's, and clients
+/// match them.
 pub const UNKNOWN_KEY: &str = "The security token included in the request is invalid";
-/// Starts the error for a signature that is wrong, malformed or of an unsupported kind.
+/// The prefix of the error for a signature that is wrong, malformed or of an unsupported kind.
 pub const MISMATCH: &str = "The request signature we calculated does not match";
-/// Starts the error for a request whose time is too far from the server's.
+/// The prefix of the error for a request whose time is too far from the server's.
 pub const EXPIRED: &str = "Signature expired";
 
 const DATE: &str = "x-amz-date";
@@ -65,7 +66,7 @@ impl std::fmt::Debug for AccessKey {
     }
 }
 
-/// What one signing key is valid for.
+/// The scope for which one signing key is valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Scope<'a> {
     /// `YYYYMMDD` in UTC.
@@ -96,7 +97,7 @@ impl std::fmt::Display for Scope<'_> {
     }
 }
 
-/// Why a signed request is rejected. It starts with [`MISMATCH`] or [`EXPIRED`].
+/// The reason why a signed request is rejected. It starts with [`MISMATCH`] or [`EXPIRED`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Rejected(String);

@@ -1,8 +1,8 @@
-//! An operator's own certificate, for those who know nothing of the cluster's authority: browsers and
-//! clients of HTTP.
+//! An operator's own certificate, for clients that do not trust the cluster's CA: browsers and HTTP
+//! clients.
 //!
-//! Processes of the cluster say that they are such before anything is shown to them, and see the
-//! cluster's certificate. One for a process, whatever roles it has.
+//! The cluster's processes identify themselves through ALPN before a certificate is sent, and get
+//! the cluster's certificate. A process has one such certificate, whichever components it runs.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -17,11 +17,11 @@ use tracing::warn;
 
 use crate::credentials::{CredentialsError, provider};
 
-/// What clients of this crate offer as their protocol (ALPN).
+/// The protocol that clients of this crate offer (ALPN).
 pub(crate) const PROTOCOL: &[u8] = b"allot";
-/// What all servers speak.
+/// The protocols that all servers support.
 pub(crate) const PROTOCOLS: [&[u8]; 3] = [b"h2", b"http/1.1", PROTOCOL];
-/// How often the files are looked at: others renew them.
+/// How often the files are reloaded, because external tools renew them.
 const LOOK_INTERVAL: Duration = Duration::from_secs(60);
 
 static SHOWN: RwLock<Option<Arc<CertifiedKey>>> = RwLock::new(None);
@@ -33,14 +33,14 @@ fn shown() -> Option<Arc<CertifiedKey>> {
 /// The certificates in a file, in PEM or a single one in DER.
 ///
 /// # Errors
-/// It cannot be read, or holds none.
+/// The file cannot be read, or contains no certificate.
 pub fn certificates(file: &Path) -> Result<Vec<Vec<u8>>, CredentialsError> {
     let cannot = |why: &str| {
         let file = file.display();
         CredentialsError::because(format!("cannot use the certificates in {file}: {why}"))
     };
     let text = std::fs::read(file).map_err(|error| cannot(&error.to_string()))?;
-    // A sequence, which no text begins with.
+    // The DER tag of a sequence, with which no PEM text begins.
     if text.first() == Some(&0x30) {
         return Ok(vec![text]);
     }
@@ -52,10 +52,10 @@ pub fn certificates(file: &Path) -> Result<Vec<Vec<u8>>, CredentialsError> {
     Ok(all.into_iter().map(|one| one.to_vec()).collect())
 }
 
-/// Where it is: both may be in one file.
+/// The files of the operator's certificate. Both paths may name the same file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SiteCertificate {
-    /// The certificate, and what leads from it to an authority, in PEM.
+    /// The certificate, followed by its intermediates up to a CA, in PEM.
     pub certificate: PathBuf,
     /// Its private key, in PEM.
     pub key: PathBuf,
@@ -77,10 +77,10 @@ impl SiteCertificate {
         CertifiedKey::from_der(chain, key, &provider()).map_err(|error| cannot(&error))
     }
 
-    /// Shows it from now on, and what comes to stand in the files later.
+    /// Serves this certificate from now on, and reloads it periodically from the files.
     ///
     /// # Errors
-    /// The files hold no certificate with its key.
+    /// The files do not contain a certificate with its key.
     pub async fn show(self) -> Result<(), CredentialsError> {
         let looked = self.look().await?;
         install(looked);
@@ -109,7 +109,8 @@ fn install(certified: CertifiedKey) {
     *SHOWN.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(certified));
 }
 
-/// Shows the cluster's certificate to its processes, and to others the operator's, where there is one.
+/// Presents the cluster's certificate to its processes, and the operator's, if there is one, to
+/// other clients.
 #[derive(Debug)]
 pub(crate) struct Shown(pub(crate) Option<Arc<CertifiedKey>>);
 
@@ -122,7 +123,8 @@ impl ResolvesServerCert for Shown {
     }
 }
 
-/// For a process that belongs to no secured cluster; `None`: it speaks no TLS.
+/// The TLS configuration of a process that belongs to no secured cluster. `None` if it serves no
+/// TLS.
 pub(crate) fn server() -> Option<Arc<ServerConfig>> {
     shown()?;
     let config = ServerConfig::builder_with_provider(provider())

@@ -32,7 +32,7 @@ pub fn app_of_task(id: &str) -> Option<String> {
     Some(format!("/{}", app.replace('_', "/")))
 }
 
-/// What a task belongs to, as far as it is known.
+/// The role, app and owner of a task, as far as they are known.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct TaskScope<'a> {
     /// The role that it runs in.

@@ -1,8 +1,9 @@
-//! Tickets by which a server knows somebody again who proved himself to another one of its kind.
+//! TLS session tickets, with which a server recognizes a client that authenticated to another
+//! server of its kind.
 //!
-//! When a leader dies, all agents come to the next one at once; whoever has a ticket of any master is
-//! spared half of the handshake. What is in a ticket is sealed with the masters' secret. The keys of
-//! the connection are made anew each time, so the secret opens no old connection.
+//! When a leader dies, all agents connect to the next one at once. A ticket from any master saves
+//! half of the handshake. A ticket's contents are sealed with the masters' secret. Connection keys
+//! are generated anew each time, so the secret cannot decrypt past connections.
 
 use std::sync::{Arc, OnceLock};
 
@@ -10,17 +11,17 @@ use rustls::server::ProducesTickets;
 
 use crate::sealed::Seal;
 
-/// What tickets are sealed as.
+/// The name under which tickets are sealed.
 const NAME: &str = "ticket";
-/// The longest that the protocol allows.
+/// The longest lifetime that the protocol allows.
 const LIFETIME: u32 = 7 * 24 * 3600;
 
-/// Makes none until there is a secret.
+/// Issues no tickets until it has a secret.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Tickets(Arc<OnceLock<Seal>>);
 
 impl Tickets {
-    /// Only the first secret counts.
+    /// Only the first secret takes effect.
     pub(crate) fn share(&self, secret: &str) {
         if let Some(seal) = Seal::of(secret) {
             let _ = self.0.set(seal);

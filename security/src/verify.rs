@@ -1,8 +1,8 @@
-//! Whether a certificate is worth anything now.
+//! Checks whether a certificate is currently valid.
 //!
-//! The library checks inside the handshake, where a client hears nothing of the reason, and not at
-//! all when a session is resumed. So the handshake only proves that a peer has the key; what the
-//! certificate is worth is asked after each one, here.
+//! The TLS library checks inside the handshake, where a client does not learn the reason for a
+//! rejection, and does not check at all when a session is resumed. So the handshake only proves
+//! that a peer has the key, and the certificate is validated here after each one.
 
 use std::sync::Arc;
 
@@ -19,59 +19,59 @@ use crate::authority::hex;
 use crate::clock;
 use crate::identity::{Identity, Kind};
 
-/// Why a certificate is worth nothing.
+/// The reason why a certificate is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Worthless {
-    /// Its time is over.
+    /// It has expired.
     #[error(
         "the certificate of {identity} expired at {} and the local time is {}; renew it, and \
          check the clocks", ended.utc(), now.utc()
     )]
     Expired {
-        /// Who he was.
+        /// The identity in the certificate.
         identity: Identity,
-        /// Until when.
+        /// The expiry time.
         ended: Timestamp,
-        /// The time of whoever checked.
+        /// The verifier's current time.
         now: Timestamp,
     },
-    /// Its time has not come.
+    /// It is not valid yet.
     #[error(
         "the certificate is not valid until {} and the local time is {}; the clock of one of the \
          two machines is wrong", begins.utc(), now.utc()
     )]
     NotYet {
-        /// From when on.
+        /// The start of its validity.
         begins: Timestamp,
-        /// The time of whoever checked.
+        /// The verifier's current time.
         now: Timestamp,
     },
-    /// Nobody vouches for it.
+    /// No trusted CA signed it.
     #[error(
         "the certificate was not issued by this cluster's CA, or its CA was retired; check the \
          masters' addresses, or get a new token and use it with `allot login` or --join"
     )]
     Foreign,
-    /// Somebody vouches for it, but it is for something else.
+    /// It is not usable as a cluster certificate.
     #[error("the certificate is not a valid cluster certificate: {0}")]
     Strange(String),
-    /// Another kind was to answer.
+    /// The server is of another kind than expected.
     #[error(
         "the server identifies as {found}, but {expected} was expected; check the address, and \
          be careful: the connection may be intercepted"
     )]
     Other {
-        /// Who answers.
+        /// The server's identity.
         found: Identity,
-        /// Who should.
+        /// The expected identity.
         expected: String,
     },
 }
 
-/// Who somebody is, by his certificate and those behind it.
+/// Verifies a certificate chain and returns its identity.
 ///
 /// # Errors
-/// [`Worthless`], with both times where time is the reason.
+/// [`Worthless`], with both times if the reason is the validity period.
 pub fn identify(
     chain: &[CertificateDer<'_>],
     roots: &[CertificateDer<'_>],
@@ -96,7 +96,7 @@ pub fn identify(
     match check(UnixTime::since_unix_epoch(now.since(Timestamp::ZERO))) {
         Ok(()) => identity(),
         Err(webpki::Error::CertExpired { not_after, .. }) => {
-            // Whoever it was has to be known to be let in again, so all else must hold.
+            // The holder's identity is needed to readmit it, so every other check must pass.
             let before = UnixTime::since_unix_epoch(
                 std::time::Duration::from_secs(not_after.as_secs()).saturating_sub(SECOND),
             );
@@ -122,7 +122,7 @@ pub fn identify(
 
 const SECOND: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// Whether a client that knows `top` alone believes `leaf`, which comes with `chain`.
+/// Checks whether a client that trusts only `top` accepts `leaf` with `chain`.
 pub(crate) fn leads_to(
     leaf: &CertificateDer<'_>,
     chain: &[CertificateDer<'_>],
@@ -139,7 +139,8 @@ pub(crate) fn leads_to(
             certificate.verify_for_usage(algorithms.all, &anchors, chain, at, usage, None, None);
         path.map(|_| ())
     };
-    // Whoever is trusted is not looked at; as somebody who serves he would be refused for what he is.
+    // A trust anchor is not validated. A valid CA certificate is therefore checked as a server
+    // certificate, which must fail only because it is a CA.
     match check(top) {
         Err(webpki::Error::CaUsedAsEndEntity) => check(leaf),
         Ok(()) => Err(webpki::Error::EndEntityUsedAsCa),
@@ -147,23 +148,23 @@ pub(crate) fn leads_to(
     }
 }
 
-/// The public key of an authority in a few characters, by which a newcomer knows it.
+/// A hash of a CA's public key, by which an enrolling client recognizes it.
 pub fn fingerprint(certificate: &CertificateDer<'_>) -> Option<String> {
     let certificate = EndEntityCert::try_from(certificate).ok()?;
     let key = certificate.subject_public_key_info();
     Some(hex(digest::digest(&digest::SHA256, &key).as_ref()))
 }
 
-/// Whom a client believes to speak with.
+/// The servers that a client trusts.
 #[derive(Debug, Clone)]
 pub(crate) enum Trust {
-    /// Somebody of this kind for whom one of these vouches.
+    /// A server of this kind whose certificate one of these CAs signed.
     Roots(Arc<[CertificateDer<'static>]>, Kind),
-    /// A master, and the authority with this fingerprint vouches for him.
+    /// A master whose certificate the CA with this fingerprint signed.
     Fingerprint(Arc<str>),
 }
 
-/// Checks servers by who they are: addresses change, and tell nothing.
+/// Verifies servers by their identity, because addresses change and prove nothing.
 #[derive(Debug)]
 pub(crate) struct Servers {
     pub(crate) trust: Trust,
@@ -235,7 +236,7 @@ impl ServerCertVerifier for Servers {
     }
 }
 
-/// Takes any certificate whose key the client has, and clients without one.
+/// Accepts any certificate whose key the client holds, and clients without a certificate.
 #[derive(Debug)]
 pub(crate) struct Anybody(pub(crate) Arc<CryptoProvider>);
 

@@ -1,4 +1,4 @@
-//! Who gets through over real sockets: certificates good and bad, clear text, silence.
+//! TLS over real sockets: valid and invalid certificates, plaintext, and silent clients.
 
 #![expect(
     clippy::unwrap_used,
@@ -62,7 +62,7 @@ fn good(authority: &Authority, kind: Kind) -> Credentials {
     Credentials::new(material).unwrap()
 }
 
-/// A server that answers one byte to each connection and shows who came.
+/// A server that sends one byte on each connection and reports its peer.
 async fn serve(credentials: Credentials) -> (SocketAddr, tokio::sync::mpsc::Receiver<Peer>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -105,12 +105,12 @@ async fn both_sides_know_who_the_other_is() {
     assert_eq!(identity.to_string(), "agent somebody");
     assert!(peer.is_encrypted);
 
-    // An agent's certificate makes nobody a master.
+    // A server is accepted only if its certificate is of the expected kind.
     let wrong = agent.open(Kind::Agent, "127.0.0.1", at.port()).await;
     let wrong = wrong.unwrap_err().to_string();
     assert!(wrong.contains("identifies as master somebody"), "{wrong}");
 
-    // In the clear one gets in as nobody, and hears what is said to such.
+    // A plaintext client connects anonymously, and gets the server's response.
     let clear = Credentials::none();
     let stream = clear.open(Kind::Master, "127.0.0.1", at.port()).await;
     let mut stream = stream.unwrap();
@@ -136,7 +136,7 @@ async fn masters_of_one_secret_know_whom_another_one_knew() {
         let Stream::Tls(mut stream) = opened.unwrap() else {
             panic!("in the clear");
         };
-        // With it comes the ticket.
+        // The ticket arrives with the first byte.
         stream.read_exact(&mut [0]).await.unwrap();
         let who = seen.recv().await.unwrap().certified;
         assert!(matches!(who, Certified::Somebody(who) if who.kind == Kind::Agent));
@@ -242,7 +242,7 @@ async fn credentials_are_exchanged_while_the_port_is_open() {
     answers(agent.open(Kind::Master, "localhost", at.port()).await)
         .await
         .unwrap();
-    // They are the same for the next process, and for nobody else.
+    // The next process reads the same credentials, and other users cannot read them.
     assert_eq!(Credentials::read(&file).unwrap().material(), Some(material));
     use std::os::unix::fs::PermissionsExt as _;
     let mode = std::fs::metadata(&file).unwrap().permissions().mode();
@@ -259,7 +259,7 @@ async fn who_connects_and_says_nothing_keeps_nobody_waiting() {
     let mut silent = Vec::new();
     for n in 0..200 {
         let mut stream = TcpStream::connect(at).await.unwrap();
-        // Three bytes of a hello.
+        // The first three bytes of a TLS hello.
         if n % 2 == 0 {
             stream.write_all(&[0x16, 3, 1]).await.unwrap();
         }
@@ -269,20 +269,20 @@ async fn who_connects_and_says_nothing_keeps_nobody_waiting() {
     answers(agent.open(Kind::Master, "localhost", at.port()).await)
         .await
         .unwrap();
-    // And is closed after a while.
+    // Silent connections are closed after a timeout.
     for stream in &mut silent {
         assert!(matches!(stream.read(&mut [0]).await, Ok(0) | Err(_)));
     }
 }
 
-/// From an address that has a limit.
+/// Connects from an address that has a connection limit.
 async fn from_afar(last: u8, at: SocketAddr) -> TcpStream {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, last], 0).into()).unwrap();
     socket.connect(at).await.unwrap()
 }
 
-/// The connection, if the server takes it.
+/// The connection, if the server accepts it.
 async fn stranger(last: u8, at: SocketAddr) -> Option<TcpStream> {
     let mut stream = from_afar(last, at).await;
     stream.write_all(b"G").await.ok()?;
@@ -312,7 +312,7 @@ async fn one_address_keeps_only_so_many_connections_without_a_certificate() {
     assert!(held.len() >= 100, "{}", held.len());
     assert!(stranger(3, at).await.is_some(), "another address");
 
-    // An agent behind the stranger's address still gets in.
+    // An agent at the same address as the unauthenticated client still connects.
     let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = relay.local_addr().unwrap().port();
     tokio::spawn(async move {
@@ -324,7 +324,7 @@ async fn one_address_keeps_only_so_many_connections_without_a_certificate() {
         .await
         .unwrap();
 
-    // What is closed counts no more.
+    // A closed connection no longer counts.
     let mut last = held.pop().unwrap();
     last.shutdown().await.unwrap();
     assert_eq!(last.read(&mut [0]).await.unwrap(), 0);

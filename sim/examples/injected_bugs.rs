@@ -1,18 +1,18 @@
-//! Looks for the first seed that finds each injected bug and prints the table of
+//! Searches for the first seed that detects each injected bug, and prints the table for
 //! `sim/tests/it/injected_bugs.rs`.
 //!
 //! ```text
 //! cargo run --release -p allotment-sim --example injected_bugs [SEEDS] [BUG…]
 //! ```
 //!
-//! SEEDS: how many seeds to try, 500 unless given. The bug `None`, which has to be named, is the
-//! honest system: no seed may find it.
+//! SEEDS is the number of seeds to try, 500 by default. The bug `None`, which must be named
+//! explicitly, is the unmodified system: no seed may fail for it.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use allotment_sim::{InjectedBug, Scenario, run_seed};
 
-/// What is not found by then counts as not found.
+/// The default number of seeds after which a bug counts as undetected.
 const SEEDS: u64 = 500;
 
 fn main() {

@@ -1,26 +1,26 @@
-//! Wall clocks that do not agree.
+//! Simulated wall clocks with skew and drift.
 
 use std::time::Duration;
 
 use allotment_types::Timestamp;
 
-/// How far every clock is ahead of the simulation at least, so that one may jump back.
+/// The base offset of every clock from simulation time, which leaves room for backward jumps.
 const BASE: Duration = Duration::from_secs(10 * 3600);
 
-/// A thousandth of a thousandth.
+/// The denominator of a rate in parts per million.
 const MILLION: u128 = 1_000_000;
 
-/// One process' clock: as in the real edges it is set once, when the process starts, and then
-/// goes evenly, a little too fast or too slow.
+/// The clock of one process. As in the real drivers, it is set once at process start and then
+/// advances at a constant rate, slightly fast or slow.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Clock {
     ahead: Duration,
-    /// How many millionths of a second it goes in a second.
+    /// The microseconds that the clock advances per second.
     rate: u32,
 }
 
 impl Clock {
-    /// Right, but for so many seconds.
+    /// A clock with a skew of `seconds` and no drift.
     pub(crate) fn off_by(seconds: i32) -> Self {
         Self {
             ahead: BASE,
@@ -29,7 +29,7 @@ impl Clock {
         .jumped(seconds)
     }
 
-    /// The same, going so many millionths too fast, or too slow.
+    /// This clock with an added drift in parts per million; negative values make it slow.
     pub(crate) fn drifting(self, millionths: i32) -> Self {
         Self {
             rate: self.rate.saturating_add_signed(millionths),
@@ -37,7 +37,7 @@ impl Clock {
         }
     }
 
-    /// The same, set anew so many seconds later or earlier; no further back than it ever was right.
+    /// This clock moved forward or back by `seconds`. It never falls behind simulation time.
     pub(crate) fn jumped(self, seconds: i32) -> Self {
         let by = Duration::from_secs(seconds.unsigned_abs().into());
         let ahead = if seconds < 0 {
@@ -48,14 +48,14 @@ impl Clock {
         Self { ahead, ..self }
     }
 
-    /// What it shows.
+    /// Converts simulation time to this clock's time.
     pub(crate) fn local(self, now: Timestamp) -> Timestamp {
         let gone = u128::from(now.as_nanos()) * u128::from(self.rate) / MILLION;
         nanos(gone) + self.ahead
     }
 
-    /// The first moment at which it shows this or more; at once for what it showed before it
-    /// began, and never for what never comes.
+    /// The earliest simulation time at which this clock reads at least `local`. A time before the
+    /// clock's start maps to zero, and `Timestamp::MAX` to itself.
     pub(crate) fn global(self, local: Timestamp) -> Timestamp {
         if local == Timestamp::MAX {
             return local;

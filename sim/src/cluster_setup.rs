@@ -1,5 +1,4 @@
-//! Who is in the cluster with faults: five machines, and frameworks of every kind with their
-//! users.
+//! The cluster of a fault simulation: its machines, and frameworks of every kind with their users.
 
 use std::time::Duration;
 
@@ -19,21 +18,21 @@ use super::scenario::Scenario;
 use super::world::Seat;
 use crate::error::SimulationError;
 
-/// Frameworks, in the order of their seats.
+/// The number of frameworks. The constants below are their indices.
 pub(crate) const FRAMEWORKS: usize = 5;
-/// Frameworks that keep their state and may die and come back.
+/// The frameworks that persist their state and may crash and restart.
 pub(crate) const DURABLE: [usize; 2] = [SERVICES, BATCH];
-/// The framework that may leave for good; its tasks die with it.
+/// The framework that may leave permanently, which ends its tasks.
 pub(crate) const PASSING: usize = 4;
 /// The elastic framework whose tasks run until they are killed.
 pub(crate) const WEB: usize = 1;
 const SERVICES: usize = 2;
 pub(crate) const BATCH: usize = 3;
 
-/// From this seed on, the Spark framework has the seat of services, and meets its faults.
+/// From this seed on, the Spark framework replaces the services framework and receives its faults.
 pub const SPARK_SEEDS: u64 = 1_000_000_000;
 
-/// Each machine has a size of its own.
+/// The resources of each machine, with a random size for each.
 pub(crate) fn machines(seed: u64, plan: &Plan) -> Vec<Resources> {
     let mut rng = rng::stream(seed, "machines");
     (0..plan.agents)
@@ -41,14 +40,14 @@ pub(crate) fn machines(seed: u64, plan: &Plan) -> Vec<Resources> {
         .collect()
 }
 
-/// As short as it is by default for some seeds, and longer for most: an hour of heartbeats ten
-/// times a second costs more than everything else.
+/// The default timeout for some seeds, and a longer one for most: an hour of ten heartbeats per
+/// second costs more than the rest of the simulation.
 pub(crate) fn election_timeout(seed: u64) -> Duration {
     let mut rng = rng::stream(seed, "election timeout");
     Duration::from_millis(if rng.u8(0..10) == 0 { 600 } else { 4800 })
 }
 
-/// The frameworks with their load; those that the plan leaves out never come.
+/// The frameworks and their workloads. Those that the plan omits never subscribe.
 pub(crate) fn seats(
     seed: u64,
     scenario: &Scenario,
@@ -76,7 +75,7 @@ pub(crate) fn seats(
         let mut seat = Seat::own_role(name, actor)?;
         seat.absent = !present;
         if i == PASSING {
-            // Its author left the SDK's settings as they are.
+            // This framework uses the SDK's default settings.
             seat.failover_timeout = Config::default().failover_timeout;
         }
         seats.push(seat);
@@ -124,7 +123,7 @@ fn instances(seed: u64, plan: &Plan, busy: Duration) -> Elastic {
     let mut script: Vec<(Timestamp, Demand)> = (0..plan.scalings)
         .map(|_| {
             let at = within(&mut rng, busy);
-            // Fits the smallest cluster beside nothing else.
+            // Fits the smallest cluster if nothing else runs.
             (at, Demand::Instances(rng.usize(0..=plan.agents * 2)))
         })
         .collect();
@@ -133,7 +132,7 @@ fn instances(seed: u64, plan: &Plan, busy: Duration) -> Elastic {
     Elastic::new("ew", needs, script)
 }
 
-/// A few instances for ever, small enough to fit beside the others.
+/// A framework with a few instances that run indefinitely, small enough to fit beside the others.
 fn passing(seed: u64, busy: Duration) -> Elastic {
     let mut rng = rng::stream(seed, "passing");
     let at = within(&mut rng, busy / 4);

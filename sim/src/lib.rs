@@ -1,19 +1,19 @@
-//! Whole clusters on virtual time, from one seed.
+//! Simulates whole clusters on virtual time, deterministically from one seed.
 //!
-//! The cores here are the real ones: the master with its allocation module, the agents, and behind
-//! the SDK's sessions the services, batch and Spark frameworks. Sockets, disks, clocks, users and
-//! containers are simulated. After every step
-//! the invariants of the design are checked, by books that are kept independently of the system's
-//! own.
+//! The simulator runs the real cores: the master with its allocation module, the agents, and the
+//! services, batch and Spark frameworks behind the SDK's sessions. Sockets, disks, clocks, users
+//! and containers are simulated. After every step, the invariants of the design are checked against
+//! state that is tracked independently of the system's own.
 //!
-//! - [`run_seed`]: one cluster with faults, until it has settled. [`run_seeds`]: a range of them.
-//! - [`Scenario`]: its size, load and faults. [`Report`], [`Violation`]: how it went.
-//! - [`fairness`]: who gets what over hours, and how long anybody waits.
-//! - [`shrink`]: a failing seed with all left out that it does not need. [`replay`]: the same run
-//!   again, line by line.
-//! - [`InjectedBug`]: faults in the system under test, which must be found.
+//! - [`run_seed`]: runs one cluster with faults until it has settled. [`run_seeds`]: runs a range
+//!   of seeds.
+//! - [`Scenario`]: the cluster's size, load and faults. [`Report`], [`Violation`]: the results.
+//! - [`fairness`]: measures allocations and waiting times over hours.
+//! - [`shrink`]: reduces a failing seed to the events that it needs. [`replay`]: repeats a run and
+//!   compares it line by line.
+//! - [`InjectedBug`]: deliberate bugs in the system under test, which the checks must detect.
 //! - [`lab`]: what-if experiments from a scenario file.
-//! - [`sharing`]: what sharing one cluster gains over splitting it.
+//! - [`sharing`]: measures the gain from sharing one cluster over partitioning it.
 
 mod actors;
 mod checks;

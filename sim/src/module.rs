@@ -1,4 +1,4 @@
-//! Which allocation module a simulated master has, and how it is set.
+//! The allocation module of a simulated master, and its configuration.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::error::SimulationError;
 
-/// What one role is set to.
+/// The weight and quota of one role.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct RoleSetting {
     pub(crate) role: Role,
@@ -17,10 +17,10 @@ pub(crate) struct RoleSetting {
     pub(crate) quota: Quota,
 }
 
-/// A module and its settings; every new master makes its own.
+/// An allocation module and its settings. Every new master builds its own instance.
 #[derive(Clone, Default)]
 pub(crate) struct Module {
-    /// `None`: the default module as it is.
+    /// The module's factory, or `None` for the default module with default settings.
     make: Option<Make>,
     roles: Vec<RoleSetting>,
 }
@@ -36,10 +36,10 @@ impl fmt::Debug for Module {
 }
 
 impl Module {
-    /// A module by its name and configuration.
+    /// Selects a module by its name and configuration.
     ///
     /// # Errors
-    /// With the names there are, or what is wrong with the configuration.
+    /// Fails with the list of known names, or with the problem in the configuration.
     pub(crate) fn new(
         name: &str,
         config: &Value,
@@ -69,7 +69,7 @@ impl Module {
     }
 }
 
-/// Amounts of every scalar.
+/// The amounts of all scalar resources.
 pub(crate) fn amounts(resources: Option<&Resources>) -> Amounts {
     let scalars = resources.into_iter().flat_map(Resources::scalars);
     scalars

@@ -1,21 +1,21 @@
-//! The virtual clock: events in the order of their time, then of their scheduling.
+//! The event queue and virtual clock. Events are ordered by time, then by scheduling order.
 
 use std::collections::BTreeMap;
 
 use allotment_types::Timestamp;
 
-/// Names a scheduled event until it has happened.
+/// Identifies a scheduled event until it has occurred.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ticket(Timestamp, u64);
 
 impl Ticket {
-    /// When it is due.
+    /// When the event is due.
     pub(crate) fn due(self) -> Timestamp {
         self.0
     }
 }
 
-/// What is still to happen. Time moves only by taking the next event.
+/// The pending events. Time advances only when the next event is popped.
 #[derive(Debug)]
 pub(crate) struct Queue<E> {
     now: Timestamp,
@@ -39,7 +39,7 @@ impl<E> Queue<E> {
         self.now
     }
 
-    /// Schedules an event; one in the past happens now.
+    /// Schedules an event. A time in the past is treated as now.
     pub(crate) fn at(&mut self, at: Timestamp, event: E) -> Ticket {
         let ticket = Ticket(at.max(self.now), self.sequence);
         self.sequence += 1;
@@ -47,13 +47,13 @@ impl<E> Queue<E> {
         ticket
     }
 
-    /// Takes an event back.
+    /// Cancels an event.
     pub(crate) fn cancel(&mut self, ticket: Ticket) {
         self.events.remove(&ticket);
     }
 
-    /// The next event not later than `end`, and moves the clock to it; at the end of time, moves
-    /// the clock there.
+    /// Pops the next event due by `end` and advances the clock to it. If there is none, advances
+    /// the clock to `end`.
     pub(crate) fn pop_until(&mut self, end: Timestamp) -> Option<E> {
         match self.events.first_key_value() {
             Some((ticket, _)) if ticket.0 <= end => {

@@ -1,27 +1,27 @@
-//! What a run leaves behind.
+//! The results of a run.
 
 use std::fmt;
 
 use allotment_types::Timestamp;
 
-/// An invariant that did not hold, with everything needed to see it again.
+/// An invariant that did not hold, with everything needed to reproduce the failure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
     /// The root seed.
     pub seed: u64,
-    /// Which step of the run.
+    /// The step at which the invariant failed.
     pub step: u64,
     /// The virtual time.
     pub at: Timestamp,
-    /// The invariant in words, with the numbers that break it.
+    /// A description of the invariant, with the values that violate it.
     pub invariant: String,
-    /// What the cluster was made of.
+    /// A description of the cluster.
     pub cluster: String,
-    /// Everything that went wrong before.
+    /// The faults injected before the violation.
     pub faults: Vec<String>,
     /// The last lines of the trace.
     pub tail: Vec<String>,
-    /// Whether what does not matter was left out; the plain seed breaks the invariant too.
+    /// Whether the run was shrunk. The unshrunk seed also violates the invariant.
     pub shrunk: bool,
 }
 
@@ -45,7 +45,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// How one seed went.
+/// The result of one seed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
     /// The root seed.
@@ -60,10 +60,10 @@ pub struct Report {
     pub trace: String,
     /// Tasks whose containers were started.
     pub tasks_started: u64,
-    /// Tasks whose frameworks heard a terminal state.
+    /// Tasks whose frameworks received a terminal state.
     pub tasks_ended: u64,
-    /// Of them, tasks of each framework: elastic batch, elastic service, services,
-    /// batch, passing.
+    /// The started tasks of each framework: elastic batch, elastic service, services, batch,
+    /// passing.
     pub tasks_per_framework: Vec<u64>,
     /// Faults that were injected.
     pub faults: u64,
@@ -72,7 +72,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// A run that could not begin.
+    /// The report of a run that could not start.
     pub(crate) fn not_begun(seed: u64, invariant: String) -> Self {
         Self {
             seed,

@@ -1,8 +1,8 @@
-//! One generator per concern, all derived from the root seed, so that a scenario with one more
-//! agent leaves the choices of the others alone.
+//! One random generator per concern, all derived from the root seed, so that adding an agent to a
+//! scenario does not change the other random choices.
 //!
-//! `fastrand` (wyrand) because it is small, has no dependencies, and is in the tree already; a
-//! simulation needs no cryptographic strength.
+//! Uses `fastrand` (wyrand) because it is small, has no dependencies, and is already in the
+//! dependency tree. A simulation needs no cryptographic strength.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ pub(crate) fn stream(root: u64, concern: &str) -> Rng {
     Rng::with_seed(Random::new(root.wrapping_add(hash)).next_u64())
 }
 
-/// Between the two, both included.
+/// A random duration between `low` and `high`, inclusive.
 pub(crate) fn between(rng: &mut Rng, low: Duration, high: Duration) -> Duration {
     let nanos = |d: Duration| u64::try_from(d.as_nanos()).unwrap_or(u64::MAX);
     Duration::from_nanos(rng.u64(nanos(low)..=nanos(high.max(low))))

@@ -1,4 +1,4 @@
-//! One seed, from an empty cluster to a settled one.
+//! Runs one seed, from an empty cluster to a settled one.
 
 use allotment_types::Timestamp;
 
@@ -15,7 +15,7 @@ pub fn run_seed(seed: u64, scenario: &Scenario) -> Report {
     play(seed, scenario, &Plan::drawn(seed, scenario))
 }
 
-/// Simulates what the plan says.
+/// Simulates the given plan.
 pub(crate) fn play(seed: u64, scenario: &Scenario, plan: &Plan) -> Report {
     let world = cluster_setup::seats(seed, scenario, plan).and_then(|frameworks| {
         World::new(Setup {
@@ -69,22 +69,22 @@ pub(crate) fn play(seed: u64, scenario: &Scenario, plan: &Plan) -> Report {
     }
 }
 
-/// How a range of seeds went.
+/// The combined results of a range of seeds.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Summary {
     /// Seeds that were run.
     pub seeds: u64,
     /// Seeds that broke an invariant, in order; empty when all were clean.
     pub broken: Vec<Violation>,
-    /// Events simulated in all.
+    /// The total number of simulated events.
     pub steps: u64,
-    /// Tasks started in all.
+    /// The total number of started tasks.
     pub tasks_started: u64,
-    /// Faults injected in all.
+    /// The total number of injected faults.
     pub faults: u64,
 }
 
-/// Runs every seed of a range and hands each report to `told` as it comes, for showing progress.
+/// Runs every seed in a range, and passes each report to the callback so that it can show progress.
 pub fn run_seeds(
     seeds: std::ops::Range<u64>,
     scenario: &Scenario,

@@ -1,39 +1,40 @@
-//! What a run simulates; every choice follows from the seed.
+//! The parameters of a run. Every random choice derives from the seed.
 
 use std::time::Duration;
 
 use super::faults::injected_bug::InjectedBug;
 use super::trace::TraceDepth;
 
-/// A cluster, its load, and what goes wrong.
+/// A cluster, its load and its faults.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Scenario {
-    /// Masters of one group: 1, 3 or 5.
+    /// The number of masters: 1, 3 or 5.
     pub masters: usize,
-    /// Machines, each with resources of its own size.
+    /// The number of machines, which vary in size.
     pub agents: usize,
     /// Batch jobs that the elastic batch framework runs, and clusters of jobs that are submitted
     /// to the batch framework.
     pub jobs: usize,
-    /// How often the elastic service changes its number of instances, and a user the apps of the
-    /// services framework.
+    /// How many times the elastic service changes its instance count, and a user changes the apps
+    /// of the services framework.
     pub scalings: usize,
     /// Faults to inject, of all kinds.
     pub faults: usize,
     /// Load and faults happen within this time.
     pub busy: Duration,
-    /// From then on nothing goes wrong and the views must converge.
+    /// The fault-free period that follows, within which all views must converge.
     pub settle: Duration,
-    /// The delay of one message, at least and at most.
+    /// The minimum and maximum delay of a message.
     pub delay: (Duration, Duration),
     /// How much of the trace to keep.
     pub trace: TraceDepth,
-    /// A fault in the system under test, to see that the checks find it.
+    /// A bug injected into the system under test, to verify that the checks detect it.
     pub bug: InjectedBug,
 }
 
 impl Default for Scenario {
-    /// Small enough for hundreds of seeds a minute, large enough that everything meets.
+    /// Small enough to run hundreds of seeds per minute, and large enough for all features to
+    /// interact.
     fn default() -> Self {
         Self {
             masters: 3,

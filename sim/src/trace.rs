@@ -1,4 +1,4 @@
-//! What happened, line by line: the tail for people, a digest of all of it for comparing runs.
+//! The trace of a run: its last lines for diagnosis, and a digest of all lines for comparing runs.
 
 use std::collections::VecDeque;
 use std::fmt::Write as _;
@@ -28,7 +28,7 @@ pub(crate) struct Trace {
     full: String,
     digest: u64,
     steps: u64,
-    /// What went wrong, at any time.
+    /// All faults injected during the run.
     faults: Vec<String>,
 }
 
@@ -49,12 +49,12 @@ impl Trace {
         self.steps += 1;
     }
 
-    /// Notes what happened in the current step; `line` is called only when somebody will read.
+    /// Records a line for the current step. `line` is called only if tracing is enabled.
     pub(crate) fn note(&mut self, now: Timestamp, line: impl FnOnce() -> String) {
         if self.depth == TraceDepth::None {
             return;
         }
-        // There is a line for almost every step: the one that goes lends its memory.
+        // Almost every step has a line, so reuse the buffer of the evicted one.
         let mut kept = match self.tail.len() {
             TAIL_LINES => self.tail.pop_front().unwrap_or_default(),
             _ => String::new(),
@@ -70,7 +70,7 @@ impl Trace {
         self.tail.push_back(kept);
     }
 
-    /// Notes that something goes wrong.
+    /// Records an injected fault.
     pub(crate) fn note_fault(&mut self, now: Timestamp, line: impl FnOnce() -> String) {
         if self.depth == TraceDepth::None {
             return;
@@ -80,7 +80,7 @@ impl Trace {
         self.note(now, || format!("fault: {line}"));
     }
 
-    /// Everything that went wrong so far.
+    /// The faults injected so far.
     pub(crate) fn faults(&self) -> &[String] {
         &self.faults
     }

@@ -1,4 +1,4 @@
-//! Messages in a few words, for the trace.
+//! Short descriptions of messages, for the trace.
 
 use allotment_proto::allot::{agent_message, master_message};
 use allotment_proto::{allot, scheduler};

@@ -1,4 +1,4 @@
-//! What an agent says of itself: attributes and where it stands.
+//! An agent's attributes and fault domain.
 
 use std::fmt;
 use std::str::FromStr;
@@ -27,12 +27,12 @@ pub enum AttributeValue {
     Set(Vec<String>),
 }
 
-/// Where a machine stands; machines of one zone fail together (Mesos: `DomainInfo.FaultDomain`).
+/// A machine's location. Machines in one zone fail together (Mesos: `DomainInfo.FaultDomain`).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FaultDomain {
-    /// The larger part: far apart and slow to reach from each other.
+    /// The larger unit. Regions are far apart and slow to reach from each other.
     pub region: String,
-    /// The smaller part, within the region.
+    /// The smaller unit, within the region.
     pub zone: String,
 }
 
@@ -42,18 +42,18 @@ impl fmt::Display for FaultDomain {
     }
 }
 
-/// Why a text names no place.
+/// The error for a text that is not a valid fault domain.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{given:?} is not a valid fault domain; write it as region/zone, such as eu-west/rack-7")]
 pub struct DomainError {
-    /// The text, cut to a readable length.
+    /// The text, truncated to a readable length.
     pub given: String,
 }
 
 impl FromStr for FaultDomain {
     type Err = DomainError;
 
-    /// Reads what [`fmt::Display`] writes.
+    /// Parses the output of [`fmt::Display`].
     fn from_str(text: &str) -> Result<Self, DomainError> {
         let parts = text.split_once('/');
         let wrong = |part: &str| part.is_empty() || part.contains(['/', ' ', '\t', '\n']);

@@ -1,23 +1,22 @@
 //! The contract between a pure core and the edge that drives it.
 
-/// What one step asks: `persist` first, then `then`, in order.
+/// The effects of one step: `persist` first, then `then`, in order.
 ///
-/// The edge makes every record of `persist` durable before it performs the
-/// first effect of `then`, and never performs effects of a later step before
-/// those of an earlier one, except those that a core names as independent of
-/// the disk. It may merge the records of many steps into one write (group
-/// commit). After raft-rs' `Ready`.
+/// The edge makes every record of `persist` durable before it performs the first effect of `then`.
+/// It never performs effects of a later step before those of an earlier one, except those that a
+/// core marks as independent of the disk. It may merge the records of many steps into one write
+/// (group commit). Modelled on raft-rs' `Ready`.
 #[derive(Debug, Clone, PartialEq)]
 #[must_use = "effects that are dropped never happen"]
 pub struct Effects<W, E> {
-    /// Records to make durable before anybody hears of this step.
+    /// The records to make durable before any effect of this step is visible.
     pub persist: Vec<W>,
-    /// What to do once they are.
+    /// The effects to perform once the records are durable.
     pub then: Vec<E>,
 }
 
 impl<W, E> Effects<W, E> {
-    /// A step that changed nothing outside.
+    /// A step without records or effects.
     pub const fn none() -> Self {
         Self {
             persist: Vec::new(),
@@ -25,7 +24,7 @@ impl<W, E> Effects<W, E> {
         }
     }
 
-    /// Nothing to write and nothing to do.
+    /// Whether there are no records and no effects.
     pub fn is_empty(&self) -> bool {
         self.persist.is_empty() && self.then.is_empty()
     }

@@ -3,22 +3,22 @@
 use std::fmt;
 use std::sync::Arc;
 
-/// The longest id that is accepted, in bytes; sandbox paths are made of them.
+/// The maximum length of an id, in bytes. Sandbox paths are built from ids.
 pub const LEN_MAX: usize = 255;
 
-/// Why a text is no id.
+/// The reason why a text is not a valid id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdError {
-    /// There was nothing.
+    /// The id is empty.
     #[error("{kind} id is empty; give it at least one character")]
     Empty {
-        /// Which kind of id.
+        /// The kind of id.
         kind: &'static str,
     },
     /// More than [`LEN_MAX`] bytes.
     #[error("{kind} id has {len} bytes but the limit is {LEN_MAX}; shorten it")]
     TooLong {
-        /// Which kind of id.
+        /// The kind of id.
         kind: &'static str,
         /// Its length in bytes.
         len: usize,
@@ -26,7 +26,7 @@ pub enum IdError {
     /// `.` and `..` name directories.
     #[error("{kind} id {id:?} is a reserved directory name; choose another")]
     Reserved {
-        /// Which kind of id.
+        /// The kind of id.
         kind: &'static str,
         /// The id.
         id: String,
@@ -34,11 +34,11 @@ pub enum IdError {
     /// A slash, a space or a control character.
     #[error("{kind} id {id:?} contains {found:?}; remove it, because ids become file names")]
     Forbidden {
-        /// Which kind of id.
+        /// The kind of id.
         kind: &'static str,
         /// The id.
         id: String,
-        /// The first character that may not be there.
+        /// The first forbidden character.
         found: char,
     },
 }
@@ -121,11 +121,11 @@ macro_rules! id_type {
 }
 
 id_type! {
-    /// Given by the master at an agent's registration; kept across restarts.
+    /// Assigned by the master when an agent registers, and kept across restarts.
     AgentId, "agent"
 }
 id_type! {
-    /// Given by the master at a framework's first subscription; kept across failovers.
+    /// Assigned by the master at a framework's first subscription, and kept across failovers.
     FrameworkId, "framework"
 }
 id_type! {
@@ -137,7 +137,7 @@ id_type! {
     ExecutorId, "executor"
 }
 id_type! {
-    /// Given by the master to each offer; never used twice in one master run.
+    /// Assigned by the master to each offer, and never reused in one master run.
     OfferId, "offer"
 }
 

@@ -1,16 +1,16 @@
-//! The words every part of Allotment shares, free of sockets, clocks and protobuf.
+//! The types that every part of Allotment shares, free of sockets, clocks and protobuf.
 //!
-//! - [`attribute`]: what an agent says of itself.
+//! - [`attribute`]: an agent's attributes and fault domain.
 //! - [`id`]: newtypes for the ids of agents, frameworks, tasks and offers.
-//! - [`random`]: numbers that replay from a seed.
-//! - [`resources`]: what agents have and tasks ask, in exact fixed point.
+//! - [`random`]: random numbers that replay from a seed.
+//! - [`resources`]: the resources of agents and tasks, in exact fixed point.
 //! - [`role`]: the names that allocations are made to.
-//! - [`lock`]: the lock of a role's folder.
-//! - [`text`]: files as people save them, as text.
-//! - [`time`]: instants as plain numbers, so that any test can stand anywhere.
-//! - [`effects`]: what one step of a pure core asks of the edge.
+//! - [`lock`]: the lock on a component's directory.
+//! - [`text`]: decodes text files in the encodings that editors save.
+//! - [`time`]: instants as plain numbers, so that a test can use any time.
+//! - [`effects`]: the effects that one step of a pure core requests from the edge.
 //!
-//! What a part decides with them is left to that part.
+//! These types hold no policy. Decisions belong to the parts that use them.
 
 pub mod attribute;
 mod backoff;

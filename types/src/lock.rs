@@ -1,17 +1,17 @@
-//! The lock of a role's folder.
+//! The lock on a component's directory.
 
 use std::fs::{File, TryLockError};
 use std::time::Duration;
 
-/// A killed process keeps its locks until the system has taken it apart, which takes longer the
-/// more memory it has; two seconds are enough for a large one on a busy machine.
+/// A killed process keeps its locks until the kernel has torn it down, which takes longer the more
+/// memory it has. Two seconds are enough for a large one on a busy machine.
 const LOOKS: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Locks `file`, and waits for a holder that is just ending. Blocks for two seconds at most.
+/// Locks `file`, and waits for a holder that is exiting. Blocks for two seconds at most.
 ///
 /// # Errors
-/// [`TryLockError::WouldBlock`]: the holder goes on.
+/// [`TryLockError::WouldBlock`] if the holder keeps the lock.
 pub fn lock_soon(file: &File) -> Result<(), TryLockError> {
     for _ in 1..LOOKS {
         match file.try_lock() {

@@ -1,8 +1,9 @@
-//! Numbers that replay from a seed: for ids, jitter, lots and the faults of tests.
+//! Random numbers that replay from a seed: for ids, jitter, random choices and fault injection in
+//! tests.
 //!
-//! What is drawn from them is left to each part; nothing here resists guessing.
+//! Each part decides what to draw. The numbers are predictable, so do not use them for secrets.
 
-/// What the state of a [`Random`] grows by: 2^64 divided by the golden ratio, made odd.
+/// The increment of the state of a [`Random`]: 2^64 divided by the golden ratio, made odd.
 const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// SplitMix64 (Steele, Lea, Flood: "Fast splittable pseudorandom number generators", OOPSLA 2014):
@@ -11,7 +12,7 @@ const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 pub struct Random(u64);
 
 impl Random {
-    /// The same numbers for the same seed, in every version: seeds that people keep must replay.
+    /// Yields the same numbers for the same seed in every version, because saved seeds must replay.
     pub const fn new(seed: u64) -> Self {
         Self(seed)
     }
@@ -27,7 +28,8 @@ impl Random {
         (u128::from(self.next_u64()) << 64) | u128::from(self.next_u64())
     }
 
-    /// A number below `bound`, even but for one part in 2^64 / `bound`; 0 when `bound` is 0.
+    /// A number below `bound`, uniform except for a bias of one part in 2^64 / `bound`. Returns 0
+    /// if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         self.next_u64().checked_rem(bound).unwrap_or(0)
     }

@@ -1,8 +1,8 @@
-//! Resources in exact fixed point: what agents have, offers hold and tasks ask.
+//! Resources in exact fixed point, for agents, offers and tasks.
 //!
 //! Scalars count thousandths, as Mesos compares them (`src/common/values.cpp`), so that
-//! conservation can be tested with `==`. Reserved, persistent, revocable and shared resources
-//! are lots of their own; see [`Lot`].
+//! conservation can be tested with `==`. Reserved, persistent, revocable and shared resources are
+//! separate lots. See [`Lot`].
 
 mod carve;
 mod fixed;
@@ -30,15 +30,16 @@ pub use size::{SizeSyntax, bytes};
 pub use text::ParseError;
 pub use value::Value;
 
-/// A bundle of resources, one value per name and lot; those with nothing are absent.
+/// A bundle of resources, with one value per name and lot. Empty values are absent.
 ///
-/// Every sum and difference is taken lot by lot: a reserved core never stands in for a plain
-/// one. Copies of a shared volume are counted by its amount: held three times, 64 MiB are 192.
+/// Every sum and difference is computed lot by lot: a reserved core never substitutes for a plain
+/// one. Copies of a shared volume are counted by its amount: a 64 MiB volume held three times
+/// is 192.
 ///
-/// Cheap to clone, copied when changed: a cluster of equal machines keeps one bundle.
+/// Cheap to clone, and copied on write: a cluster of equal machines shares one bundle.
 #[derive(Clone, Default)]
 pub struct Resources(
-    /// Sorted by name and lot, no two alike; `None` instead of an empty list.
+    /// Sorted by name and lot, without duplicates. `None` instead of an empty list.
     Option<Arc<Vec<Entry>>>,
 );
 
@@ -56,21 +57,21 @@ impl Entry {
     }
 }
 
-/// One kind of which there is too little.
+/// A resource of which less is available than was requested.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shortfall {
-    /// Which kind.
+    /// The resource's name.
     pub name: Name,
-    /// Which lot of it.
+    /// Its lot.
     pub lot: Lot,
-    /// How much was asked.
+    /// The requested amount.
     pub asked: Value,
-    /// How much was there; `None` when there was none of this kind.
+    /// The available amount, or `None` if there was none.
     pub held: Option<Value>,
 }
 
 impl fmt::Display for Shortfall {
-    /// `cpus: asked 4, there is 2`.
+    /// `cpus: requested 4, available 2`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let unit = self.name.unit();
         let (name, lot, asked) = (&self.name, &self.lot, &self.asked);
@@ -85,14 +86,14 @@ impl fmt::Display for Shortfall {
 }
 
 impl Resources {
-    /// Nothing.
+    /// The empty bundle.
     pub const EMPTY: Self = Self(None);
 
     fn entries(&self) -> &[Entry] {
         self.0.as_ref().map_or(&[], |entries| entries.as_slice())
     }
 
-    /// Takes entries that are in order and hold something each.
+    /// Takes entries that are sorted and not empty.
     fn from_sorted(entries: Vec<Entry>) -> Self {
         Self((!entries.is_empty()).then(|| Arc::new(entries)))
     }
@@ -114,19 +115,19 @@ impl Resources {
             .with_scalar(Name::MEM, mem)
     }
 
-    /// The same with `amount` of plain `name` instead of what was there.
+    /// Sets the amount of plain `name`, replacing any previous value.
     #[must_use]
     pub fn with_scalar(self, name: Name, amount: Fixed) -> Self {
         self.with(name, Lot::PLAIN, Value::Scalar(amount))
     }
 
-    /// The same with these numbers of plain `name` instead of what was there.
+    /// Sets the ranges of plain `name`, replacing any previous value.
     #[must_use]
     pub fn with_ranges(self, name: Name, ranges: Ranges) -> Self {
         self.with(name, Lot::PLAIN, Value::Ranges(ranges))
     }
 
-    /// The same with `value` of `name` in `lot` instead of what was there.
+    /// Sets the value of `name` in `lot`, replacing any previous value.
     #[must_use]
     pub fn with(mut self, name: Name, lot: Lot, value: Value) -> Self {
         match (self.find(&name, &lot), value.is_empty()) {
@@ -154,13 +155,13 @@ impl Resources {
         }
     }
 
-    /// What there is of `name` in `lot`.
+    /// The value of `name` in `lot`.
     pub fn get(&self, name: &Name, lot: &Lot) -> Option<&Value> {
         let at = self.find(name, lot).ok()?;
         self.entries().get(at).map(|entry| &entry.value)
     }
 
-    /// The amount of `name` over all lots; zero when absent or no scalar.
+    /// The amount of `name` over all lots. Zero if it is absent or not a scalar.
     pub fn scalar(&self, name: &Name) -> Fixed {
         self.scalars()
             .filter(|(found, _)| *found == name)
@@ -198,7 +199,7 @@ impl Resources {
             .map(|entry| (&entry.name, &entry.lot, &entry.value))
     }
 
-    /// The scalars by name and then by lot; a name comes once per lot.
+    /// The scalars, by name and then by lot. A name appears once per lot.
     pub fn scalars(&self) -> impl Iterator<Item = (&Name, Fixed)> {
         self.iter().filter_map(|(name, _, value)| match value {
             Value::Scalar(amount) => Some((name, *amount)),
@@ -206,7 +207,7 @@ impl Resources {
         })
     }
 
-    /// The part whose name and lot `keep` picks.
+    /// The part whose name and lot `keep` selects.
     #[must_use]
     pub fn filter(&self, keep: impl Fn(&Name, &Lot) -> bool + Copy) -> Self {
         let kept = self.entries().iter().filter(|e| keep(&e.name, &e.lot));
@@ -216,7 +217,7 @@ impl Resources {
         Self::from_sorted(kept.cloned().collect())
     }
 
-    /// The part that is unreserved, not revocable, not shared and no particular disk.
+    /// The part that is unreserved, not revocable, not shared and not a specific disk.
     #[must_use]
     pub fn plain(&self) -> Self {
         self.filter(|_, lot| lot.is_plain())
@@ -232,12 +233,12 @@ impl Resources {
         sum
     }
 
-    /// Nothing at all.
+    /// Whether the bundle is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_none()
     }
 
-    /// Whether all of `other` is here.
+    /// Whether this bundle contains all of `other`.
     pub fn contains(&self, other: &Self) -> bool {
         self.is_same(other)
             || other
@@ -246,7 +247,7 @@ impl Resources {
                 .all(|entry| self.value(entry).is_some_and(|v| v.contains(&entry.value)))
     }
 
-    /// Whether the two are one in memory: equal, found out at no cost.
+    /// Whether both share the same allocation in memory, which proves equality at no cost.
     pub fn is_same(&self, other: &Self) -> bool {
         match (&self.0, &other.0) {
             (Some(mine), Some(theirs)) => Arc::ptr_eq(mine, theirs),
@@ -255,7 +256,7 @@ impl Resources {
         }
     }
 
-    /// Every kind of which `asked` wants more than there is, by name and then by lot.
+    /// Every resource of which `asked` has more than this bundle, by name and then by lot.
     pub fn shortfalls(&self, asked: &Self) -> Vec<Shortfall> {
         asked
             .entries()
@@ -270,8 +271,8 @@ impl Resources {
             .collect()
     }
 
-    /// Adds `other`. Where the two hold different types under one name and lot the left one is
-    /// kept; the wire refuses such bundles before they get here.
+    /// Adds `other`. If the two have different value types under one name and lot, this one's is
+    /// kept. Wire validation rejects such bundles before they get here.
     pub fn add(&mut self, other: &Self) {
         if self.is_empty() {
             self.clone_from(other);
@@ -289,7 +290,7 @@ impl Resources {
         }
     }
 
-    /// Takes `other` away; what is not here cannot be taken and leaves nothing behind.
+    /// Subtracts `other`. Amounts that are not present are ignored, so nothing becomes negative.
     pub fn subtract(&mut self, other: &Self) {
         if self.is_same(other) {
             self.0 = None;
@@ -339,7 +340,7 @@ impl PartialOrd for Resources {
 }
 
 impl Ord for Resources {
-    /// By content, entry by entry: an order to look bundles up by, not one of more and less.
+    /// Compares by content, entry by entry. This is an order for lookups, not by size.
     fn cmp(&self, other: &Self) -> Ordering {
         if self.is_same(other) {
             return Ordering::Equal;

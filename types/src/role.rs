@@ -7,7 +7,7 @@ use std::sync::Arc;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Role(Arc<str>);
 
-/// Why a text is no role.
+/// The reason why a text is not a valid role.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("role {role:?} {reason}; a role is `*` or words joined by `/`, such as eng/web")]
 pub struct RoleError {
@@ -19,16 +19,16 @@ impl Role {
     /// The longest role that is accepted, in bytes.
     pub const LEN_MAX: usize = 1024;
 
-    /// The role of everybody, `*`.
+    /// The default role, `*`.
     pub fn star() -> Self {
         Self("*".into())
     }
 
-    /// Checks and wraps a role from outside.
+    /// Validates and wraps a role from outside.
     ///
     /// # Errors
-    /// [`RoleError`] for what Mesos' `roles.md` refuses: an empty text or part, a part that is
-    /// `.`, `..` or `*`, begins with `-`, or holds whitespace or control characters.
+    /// [`RoleError`] for what Mesos' `roles.md` rejects: an empty text or part, or a part that is
+    /// `.`, `..` or `*`, begins with `-`, or contains whitespace or control characters.
     pub fn parse(role: &str) -> Result<Self, RoleError> {
         let refuse = |reason| {
             Err(RoleError {

@@ -1,12 +1,13 @@
-//! Text files as people save them: with a byte-order mark, in UTF-16, with Windows' line ends.
+//! Decodes text files as editors save them: with a byte-order mark, in UTF-16, or with Windows line
+//! ends.
 //!
-//! Whoever reads a file or a body that a person wrote decodes it here, so that the same text means
-//! the same however it was saved. What cannot be told for certain (a code page) is not guessed: the
-//! refusal names the line and the way out. What the text means is left to its parser.
+//! Every file or body that a person wrote is decoded here, so that the same text means the same
+//! however it was saved. An encoding that cannot be detected with certainty (a code page) is not
+//! guessed: the error names the line and the fix. Parsing the text is left to the caller.
 
 use std::borrow::Cow;
 
-/// Why bytes are not taken for text.
+/// The reason why bytes cannot be decoded as text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TextError {
     /// Neither UTF-8 nor UTF-16: most likely an older code page.
@@ -16,17 +17,17 @@ pub enum TextError {
         latin(*byte)
     )]
     Encoding {
-        /// Counted from 1.
+        /// The line number, counted from 1.
         line: usize,
-        /// The first one that cannot be read.
+        /// The first byte that cannot be decoded.
         byte: u8,
-        /// The end of what could be read before it, on that line.
+        /// The end of the decoded text before it, on that line.
         before: String,
     },
-    /// UTF-16 that ends in the middle of a character, or has half of one.
+    /// UTF-16 that ends in the middle of a character, or has an unpaired surrogate.
     #[error("the file is UTF-16 with an invalid character on line {line}; save it again, as UTF-8")]
     Utf16 {
-        /// Counted from 1.
+        /// The line number, counted from 1.
         line: usize,
     },
 }
@@ -40,19 +41,19 @@ fn latin(byte: u8) -> String {
 
 /// The text of a file or body, without its byte-order mark and with `\n` as line end.
 ///
-/// Borrows what is clean already.
+/// Borrows the input if it needs no conversion.
 ///
 /// # Errors
-/// [`TextError`] with the line and what to do.
+/// [`TextError`] with the line and the fix.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TextError> {
     decode_but(bytes, |_| false)
 }
 
-/// As [`decode`], but lines that begin with `mark` (after blanks) may hold any bytes: nobody should
-/// have to convert a file for the sake of a comment.
+/// As [`decode`], but lines that begin with `mark` (after blanks) may contain any bytes, so that a
+/// comment never forces a conversion of the file.
 ///
 /// # Errors
-/// [`TextError`] with the line and what to do.
+/// [`TextError`] with the line and the fix.
 pub fn decode_with_comments<'a>(bytes: &'a [u8], mark: &str) -> Result<Cow<'a, str>, TextError> {
     decode_but(bytes, |line| {
         line.trim_ascii_start().starts_with(mark.as_bytes())
@@ -75,7 +76,7 @@ fn decode_but(bytes: &[u8], is_comment: impl Fn(&[u8]) -> bool) -> Result<Cow<'_
     })
 }
 
-/// Line by line, so that a byte is blamed on its line and comments are let through.
+/// Decodes line by line, so that an invalid byte is reported with its line and comments are exempt.
 fn by_lines(bytes: &[u8], is_comment: impl Fn(&[u8]) -> bool) -> Result<String, TextError> {
     let mut text = String::with_capacity(bytes.len());
     for (number, line) in bytes.split_inclusive(|b| *b == b'\n').enumerate() {
@@ -97,17 +98,19 @@ fn by_lines(bytes: &[u8], is_comment: impl Fn(&[u8]) -> bool) -> Result<String, 
     Ok(text)
 }
 
-/// The bytes after the mark, and how to make a unit of two of them, if this is UTF-16.
+/// For UTF-16: the bytes after the byte-order mark, and the function that makes a code unit from
+/// two bytes.
 type Utf16<'a> = (&'a [u8], fn([u8; 2]) -> u16);
 
 fn utf16(bytes: &[u8]) -> Option<Utf16<'_>> {
     match bytes {
-        // UTF-32 begins alike; no editor saves it, and as UTF-16 it would be full of zeros.
+        // The UTF-32 mark begins the same way. No editor saves it, and read as UTF-16 it would be
+        // full of zeros.
         [0xFF, 0xFE, 0, 0, ..] => None,
         [0xFF, 0xFE, text @ ..] => Some((text, u16::from_le_bytes)),
         [0xFE, 0xFF, text @ ..] => Some((text, u16::from_be_bytes)),
-        // Without a mark: what people write begins with an ASCII character (a brace, a name, `#`),
-        // and no other text holds a zero beside one.
+        // Without a mark: hand-written files begin with an ASCII character (a brace, a name, `#`),
+        // and no other text encoding has a zero byte next to one.
         [first, 0, second, 0, ..] if *first != 0 && *second != 0 => {
             Some((bytes, u16::from_le_bytes))
         }

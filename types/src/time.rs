@@ -1,4 +1,4 @@
-//! Instants that are told, never read.
+//! Timestamps, which are passed in as arguments and never read from a clock here.
 
 use std::fmt;
 use std::ops::{Add, Sub};
@@ -54,10 +54,10 @@ impl Timestamp {
         self.0 as f64 / 1e9
     }
 
-    /// For people: `2026-11-26T22:00:00Z`.
+    /// Formats the time in UTC: `2026-11-26T22:00:00Z`.
     pub fn utc(self) -> String {
         let seconds = i64::try_from(self.0 / 1_000_000_000).unwrap_or(i64::MAX);
-        // A timestamp ends in the year 2554, and theirs in 9999.
+        // `Timestamp` ends in the year 2554, and `jiff`'s range in 9999.
         jiff::Timestamp::from_second(seconds)
             .unwrap_or(jiff::Timestamp::MAX)
             .to_string()

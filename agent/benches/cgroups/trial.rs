@@ -31,11 +31,11 @@ impl CgroupTrial {
         missing.map_or(Ok(trial), Err)
     }
 
-    /// Creates and limits the groups of a container, reads its memory statistics, and removes them,
-    /// or with `reuse` keeps them for the next one if the kernel allows that.
+    /// Creates and limits a container's cgroups, reads its memory statistics, and removes them.
+    /// With `reuse`, keeps them for the next container if the kernel allows that.
     ///
     /// # Errors
-    /// What the kernel rejected.
+    /// The operation that the kernel rejected.
     pub fn run(&mut self, container: &str, reuse: bool) -> Result<(), String> {
         let launch = Launch {
             name: container.to_owned(),

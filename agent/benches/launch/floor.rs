@@ -1,5 +1,5 @@
-//! The floor under launching a task: what the kernel alone takes for a process with namespaces
-//! and cgroups of its own. Benchmarks hold the agent against it, in the same run.
+//! The lower bound on task launch time: the kernel's cost for a process with its own namespaces and
+//! cgroups. Benchmarks compare the agent with it in the same run.
 
 use std::ffi::CString;
 use std::fs;
@@ -12,27 +12,27 @@ use nix::sys::signal::Signal;
 use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::{execv, getpid};
 
-/// What one container's groups are told, by controller (version 1).
+/// The cgroup settings of one container, by controller (cgroups v1).
 const SETTINGS: [(&str, &str, &str); 3] = [
     ("cpu", "cpu.shares", "102"),
     ("memory", "memory.limit_in_bytes", "67108864"),
     ("pids", "pids.max", "4096"),
 ];
 
-/// What a container gets of its own with the default isolators.
+/// The namespaces that a container gets with the default isolators.
 const NAMESPACES: CloneFlags = CloneFlags::CLONE_NEWPID
     .union(CloneFlags::CLONE_NEWNS)
     .union(CloneFlags::CLONE_NEWIPC)
     .union(CloneFlags::CLONE_NEWUTS);
 
-/// Starts and reaps `/bin/true` so many times, one after the other, each in new pid, mount, IPC
-/// and host name namespaces and in cpu, memory and pids cgroups of its own. Nothing else is done:
-/// no sandbox, no output files, no init, no mounts.
+/// Starts and reaps `/bin/true` `times` times in sequence, each in new PID, mount, IPC and UTS
+/// namespaces and in its own cpu, memory and pids cgroups.
 ///
-/// Must be the only thing that its process does. Needs root and cgroups of version 1.
+/// There is no sandbox, output file, init or mount. The calling process must do nothing else. Needs
+/// root and cgroups v1.
 ///
 /// # Errors
-/// The first thing that the machine refuses.
+/// The first operation that fails.
 #[expect(
     unsafe_code,
     reason = "only `clone` creates a process in a new pid namespace"
@@ -71,7 +71,7 @@ pub(crate) fn run_floor(times: usize) -> io::Result<()> {
             )));
         }
         for group in groups {
-            // The kernel needs a moment after the last process.
+            // The cgroup stays busy briefly after its last process exits.
             while let Err(error) = fs::remove_dir(&group) {
                 if error.raw_os_error() != Some(Errno::EBUSY as i32) {
                     return Err(error);

@@ -1,9 +1,10 @@
-//! How fast one agent starts and reaps `true` beside what the kernel alone takes for it, how soon
-//! a task runs, and what an idle one costs in memory; the same from an image, with a network.
+//! Measures one agent's rate of starting and reaping `true` against the kernel's baseline, task
+//! start latency, and memory per idle task; also with an image and a network.
 //!
-//! `cargo bench -p allotment-agent --bench launch [-- rate|latency|idle|images]`. A master stands in (see `tests/support`), so
-//! that the agent alone is measured: gRPC, sandbox, launcher, isolation, two acknowledged updates for
-//! each task. Wants an otherwise idle machine; prints the load it found.
+//! `cargo bench -p allotment-agent --bench launch [--
+//! rate|latency|idle|images]`. The master is a fake (see `tests/support`), so only the agent is
+//! measured: gRPC, sandbox, launcher, isolation and two acknowledged updates per task. Needs an
+//! otherwise idle machine, and prints the load it found.
 
 #![allow(
     clippy::unwrap_used,
@@ -32,18 +33,18 @@ use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::{TimeVal, TimeValLike};
 use support::{Cluster, Mode, modes, program, until};
 
-/// As in `allot`, so that what is measured is what ships.
+/// The same allocator as in `allot`, so that the benchmark matches the shipped binary.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Tasks measured, and how many of them are under way at a time.
+/// The number of tasks measured, and how many are in flight at a time.
 const N_TASKS: usize = 3000;
 const WINDOW: usize = 64;
 const N_IDLE: usize = 100;
 const N_LATENCY: usize = 300;
 const N_FLOOR: usize = 750;
 
-/// What the tasks of a measurement are like.
+/// The kind of task that a measurement launches.
 #[derive(Clone)]
 struct Kind {
     mode: Mode,
@@ -76,7 +77,8 @@ fn main() {
     if std::env::args().any(|arg| arg == "--floor") {
         return floor::run_floor(N_FLOOR).unwrap();
     }
-    // Before any thread: links and rules of containers stay in a network of this process' own.
+    // Before any thread starts, so that containers' links and rules stay in a private network
+    // namespace.
     if support::root() {
         unshare(CloneFlags::CLONE_NEWNET).unwrap();
         let up = Command::new("ip")
@@ -109,7 +111,7 @@ async fn measure() {
     }
 }
 
-/// Tasks from an image, between two measurements of the same without one.
+/// Measures tasks with an image, between two measurements without one.
 async fn images() {
     let mut image = Builder::default();
     for program in ["/bin/true", "/bin/sleep"] {
@@ -148,8 +150,8 @@ async fn images() {
     idle(&own_network, 2 * N_IDLE).await;
 }
 
-/// The rate and, with isolation, what the kernel alone does, measured before and after, as other work
-/// on the machine comes and goes. The CPU that each takes for a task says more on a busy machine.
+/// Measures the rate and, with isolation, the kernel's baseline before and after, because other
+/// load on the machine varies. On a busy machine, CPU time per task is the more reliable figure.
 async fn rate_beside_floor(mode: Mode) {
     if mode == Mode::Plain {
         let Pace { per_second, cpu_ms } = rate(&Kind::plain(mode)).await;
@@ -179,7 +181,7 @@ async fn rate_beside_floor(mode: Mode) {
     );
 }
 
-/// How fast something goes, and what each takes of all processors.
+/// A rate, and the CPU time per item across all processors.
 struct Pace {
     per_second: f64,
     cpu_ms: f64,
@@ -195,7 +197,7 @@ impl Pace {
     }
 }
 
-/// CPU time of this process and of everything that it started and that has ended.
+/// The CPU time of this process and of its terminated descendants.
 fn cpu() -> Duration {
     let times = [UsageWho::RUSAGE_SELF, UsageWho::RUSAGE_CHILDREN].map(|who| {
         let usage = getrusage(who).unwrap();
@@ -218,7 +220,7 @@ fn children(process: &str) -> Vec<String> {
         .collect()
 }
 
-/// How fast the kernel alone does it, with two processes at it.
+/// The kernel's baseline rate, with two processes in parallel.
 fn floor() -> Pace {
     let (begun, cpu_before) = (Instant::now(), cpu());
     let loops: Vec<_> = (0..2)
@@ -235,10 +237,10 @@ fn floor() -> Pace {
     Pace::of(2 * N_FLOOR, begun, cpu_before)
 }
 
-/// From the master's word to the update that says it runs, one task at a time.
+/// The time from the master's launch message to the running update, one task at a time.
 async fn latency(kind: &Kind) {
     let mut c = Cluster::start(kind.mode).await;
-    // Brings the image.
+    // Pulls the image.
     c.master
         .launch(vec![kind.task("first", &["/bin/true"])])
         .await;
@@ -287,8 +289,8 @@ async fn rate(kind: &Kind) -> Pace {
         }
     }
     let per_second = Pace::of(N_TASKS, begun, cpu_before).per_second;
-    // What a task used counts when its init is reaped, and that serves others for a moment; the
-    // launcher's when that has ended.
+    // A task's CPU time is counted once its init is reaped, and an init briefly stays for reuse.
+    // The launcher's is counted once it has exited.
     until("inits have gone", || {
         children("self")
             .iter()

@@ -1,6 +1,7 @@
-//! Containers that come and go: what an attachment takes, and how many fit into a second.
+//! Container churn: the latency of an attachment, and attachments per second.
 //!
-//! `cargo bench -p allotment-network --bench churn`, as root; in network namespaces of its own.
+//! Run `cargo bench -p allotment-network --bench churn` as root. It uses private network
+//! namespaces.
 
 #![allow(clippy::unwrap_used, reason = "a measurement stops at what is refused")]
 #![allow(clippy::disallowed_methods, reason = "a measurement reads the clock")]
@@ -24,7 +25,7 @@ enum After {
     ServeAgain,
 }
 
-/// What one container after another takes.
+/// Attaches and detaches containers one after another, and returns the time that each took.
 async fn come_and_go(
     networks: Arc<Networks>,
     network: Network,

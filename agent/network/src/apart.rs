@@ -1,8 +1,8 @@
-//! Networks that lead nowhere, for agents that are not root, and ports that lead into them all the
-//! same.
+//! Isolated networks with published ports, for agents that do not run as root.
 //!
-//! Who is not root may have a network namespace, but no link out of it. What a process opened before
-//! it went in stays open, though: ports are taken on the machine, and served from inside.
+//! An unprivileged user can create a network namespace, but no link out of it. Sockets that a
+//! process opened before entering it stay open, however, so ports are bound on the host and served
+//! from inside.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -15,23 +15,23 @@ use crate::kernel;
 use crate::ports::{Bound, Purpose, take};
 use crate::request::PortMapping;
 
-/// Makes the new network that the calling process is in fit for programs.
+/// Prepares the calling process's new network namespace for use by programs.
 ///
 /// # Errors
-/// What the kernel says.
+/// The kernel's error.
 pub fn furnish() -> Result<(), Errno> {
     kernel::furnish()
 }
 
-/// Ports of this machine that lead into such a network.
+/// Host ports that are proxied into such a network.
 #[derive(Debug, Default)]
 pub struct PortProxies(Vec<(OwnedFd, PortMapping)>);
 
 impl PortProxies {
-    /// Takes the ports.
+    /// Binds the ports.
     ///
     /// # Errors
-    /// A sentence that says who has one already.
+    /// A message that names the current holder of a port.
     pub fn take(ports: &[PortMapping]) -> Result<Self, HostPortError> {
         let taken = ports.iter().map(|port| Ok((take(*port)?, *port)));
         taken.collect::<Result<_, _>>().map(Self)
@@ -42,15 +42,16 @@ impl PortProxies {
         self.0.is_empty()
     }
 
-    /// What a process needs to serve them.
+    /// The file descriptors that a process needs to serve the ports.
     pub fn descriptors(&self) -> impl Iterator<Item = RawFd> {
         self.0.iter().map(|(socket, _)| socket.as_raw_fd())
     }
 
-    /// Passes on what comes, to the programs of the network that the calling process is in; for good.
+    /// Forwards incoming traffic to programs in the calling process's network namespace. Runs
+    /// forever.
     ///
     /// # Errors
-    /// What the system says.
+    /// An I/O error.
     pub fn serve(self) -> io::Result<()> {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         runtime.enable_all().build()?.block_on(async {

@@ -18,7 +18,7 @@ use crate::resolver::Resolver;
 use crate::subnet::Subnet;
 use crate::table::Change;
 
-/// Where servers for names listen.
+/// The DNS port.
 const NAMES: u16 = 53;
 
 impl Agent {
@@ -133,10 +133,10 @@ impl Agent {
         self.or_undo(container, made).await
     }
 
-    /// Enters a container in the books.
+    /// Reserves a container's address and ports.
     ///
-    /// Ports and addresses of one that has just ended may be offered to others before it has given
-    /// them back, so those wait a moment.
+    /// The ports and address of a container that has just exited may be offered to others before
+    /// they are released, so a conflicting request waits briefly.
     async fn reserve<T>(
         &self,
         mut reserve: impl FnMut(&mut Books) -> Result<T, Refusal>,
@@ -167,7 +167,7 @@ impl Agent {
         made
     }
 
-    /// Writes down what the books have of a container.
+    /// Persists a container's record.
     fn note(&self, container: &str) -> Result<(), ContainerNetworkError> {
         let record = lock(&self.books).get(container).cloned();
         Ok(record.map_or(Ok(()), |record| self.store.write(container, &record))?)
@@ -195,7 +195,7 @@ impl Agent {
         let _ = blocking(publish).await;
     }
 
-    /// Passes on what comes to these sockets instead of to the container.
+    /// Proxies traffic that arrives at these sockets to the container.
     pub(crate) fn serve(
         &self,
         container: &str,
@@ -221,13 +221,14 @@ impl Agent {
         })
     }
 
-    /// Whom containers ask for names: the machine's servers, or the machine itself.
+    /// The DNS configuration for containers: the host's servers, or the host itself.
     pub(crate) async fn resolver(&self, subnet: Subnet) -> Dns {
         let Resolver { mut dns, behind } = Resolver::of_this_machine();
         if let Some(server) = behind {
             let gateway = IpAddr::V4(subnet.at(1));
             let serve = async || {
-                // A server that has the port on all addresses already answers by itself.
+                // If a server already listens on this port on all addresses, it answers the queries
+                // itself.
                 let bind = |protocol| Bound::at(SocketAddr::new(gateway, NAMES), protocol).ok();
                 let bound = [Protocol::Tcp, Protocol::Udp].into_iter().filter_map(bind);
                 let to = SocketAddr::new(server, NAMES);

@@ -1,4 +1,4 @@
-//! Who has which address and which ports of the machine: the decisions, without the doing.
+//! The addresses and host ports assigned to each container. Pure logic, without side effects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -10,22 +10,22 @@ use crate::error::{AttachConflictError, AttachRequestError};
 use crate::request::{PortMapping, Scope};
 use crate::subnet::Subnet;
 
-/// What is known of one container, also after a restart.
+/// A container's network state, which survives an agent restart.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Record {
     pub(crate) by: By,
     pub(crate) ports: Vec<PortMapping>,
     #[serde(flatten)]
     pub(crate) scope: Scope,
-    /// Its ports lead nowhere any more, but nobody else may have them yet.
+    /// The container is being detached: its ports are no longer forwarded, but are still reserved.
     #[serde(skip)]
     pub(crate) ends: bool,
 }
 
-/// Who made a container's network.
+/// The component that created a container's network.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum By {
-    /// This crate, with that address of the agent's range.
+    /// This crate, with this address from the agent's range.
     Agent(Ipv4Addr),
     /// CNI plugins.
     Plugins(Box<Attachment>),
@@ -39,7 +39,8 @@ impl Record {
         }
     }
 
-    /// What this agent's rules publish: address and port of the container for ports of the machine.
+    /// The mappings from host ports to the container's address and ports that this agent's rules
+    /// publish.
     pub(crate) fn published(&self) -> Vec<Published> {
         let address = match &self.by {
             _ if self.ends => None,
@@ -57,19 +58,19 @@ impl Record {
     }
 }
 
-/// A port of the machine that leads to a port of a container.
+/// A host port that is forwarded to a container's port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Published {
     pub(crate) port: PortMapping,
     pub(crate) address: Ipv4Addr,
 }
 
-/// Why a container cannot have what it asks for.
+/// The reason why a container's request was rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Refusal {
-    /// The request itself is wrong.
+    /// The request is invalid.
     Wrong(AttachRequestError),
-    /// Another container has it, which may be about to give it back.
+    /// Another container holds the port or address, and may be about to release it.
     Taken(AttachConflictError),
 }
 
@@ -77,12 +78,13 @@ pub(crate) enum Refusal {
 #[derive(Debug, Default)]
 pub(crate) struct Books {
     containers: BTreeMap<String, Record>,
-    /// Where the search for a free address goes on: one that was given back comes last, since
-    /// others may still talk to whoever had it.
+    /// The position at which the search for a free address continues. A released address is reused
+    /// last, because others may still send to its previous holder.
     next: u8,
 }
 
-/// The first place of a range is its name, the second the gateway's, and the last reaches all.
+/// The usable host numbers. The first address of a range is the network's, the second the
+/// gateway's, and the last is for broadcast.
 pub(crate) const PLACES: std::ops::RangeInclusive<u8> = 2..=254;
 
 impl Books {
@@ -107,7 +109,7 @@ impl Books {
         records.flat_map(Record::published).collect()
     }
 
-    /// Whether `container` may have these ports of the machine, as far as containers go.
+    /// Checks that these host ports are valid and not held by another container.
     pub(crate) fn check(&self, container: &str, ports: &[PortMapping]) -> Result<(), Refusal> {
         if self.containers.contains_key(container) {
             let container = container.to_owned();
@@ -141,7 +143,7 @@ impl Books {
         Some(holder)
     }
 
-    /// Gives `container` an address of its own, and these ports.
+    /// Assigns an address and these ports to `container`.
     pub(crate) fn assign(
         &mut self,
         container: &str,
@@ -167,7 +169,7 @@ impl Books {
         Ok(address)
     }
 
-    /// Notes who makes the container's network; says more of one that is known.
+    /// Records which component creates the container's network, replacing any existing record.
     pub(crate) fn enter(&mut self, container: &str, by: By, ports: Vec<PortMapping>) {
         let record = Record {
             by,
@@ -202,7 +204,7 @@ impl Books {
         closed
     }
 
-    /// What was published for the container and is not any more.
+    /// Stops publishing the container's ports, and returns the mappings that were published.
     pub(crate) fn close(&mut self, container: &str) -> Vec<Published> {
         let Some(record) = self.containers.get_mut(container) else {
             return Vec::new();

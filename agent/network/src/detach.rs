@@ -1,4 +1,4 @@
-//! Letting go of a container.
+//! Detaching a container from its network.
 
 use std::os::fd::AsFd;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::networks::{Agent, blocking, lock};
 use crate::table::Change;
 
 impl Agent {
-    /// Takes a container's network back, for the next one if it can serve again.
+    /// Detaches a container, and keeps its network namespace for the next one if it can be reused.
     pub(crate) async fn recycle(self: &Arc<Self>, container: &str) {
         const PATIENCE: Duration = Duration::from_secs(30);
         let by = lock(&self.books)
@@ -27,7 +27,7 @@ impl Agent {
             Some(namespace) => kernel::if_quiet(namespace).await,
             None => None,
         };
-        // Before others can get the address.
+        // Keep the namespace before the address is released to other containers.
         let is_unwatched = quiet.is_some_and(|quiet| lock(&self.spares).keep(address, quiet));
         self.detach(container).await;
         if is_unwatched {
@@ -44,7 +44,7 @@ impl Agent {
         }
     }
 
-    /// Takes everything back that a container had.
+    /// Releases all network resources of a container.
     pub(crate) async fn detach(self: &Arc<Self>, container: &str) {
         let Some(record) = lock(&self.books).get(container).cloned() else {
             return;
@@ -76,7 +76,7 @@ impl Agent {
         self.given_back.notify_waiters();
     }
 
-    /// Lets a container's ports lead nowhere.
+    /// Stops forwarding a container's ports.
     async fn withdraw(self: &Arc<Self>, container: &str) {
         let Some(subnet) = self.range.get().copied() else {
             return;
@@ -90,7 +90,8 @@ impl Agent {
         let _ = blocking(withdraw).await;
     }
 
-    /// Has plugins take back what they did. Returns after the first try; others follow.
+    /// Has the CNI plugins remove the container's network. Returns after the first attempt, and
+    /// retries in the background.
     pub(crate) async fn clean_up(self: Arc<Self>, container: String, attachment: Box<Attachment>) {
         const PAUSE: Duration = Duration::from_secs(10);
         const TRIES: u32 = 6;
@@ -123,7 +124,7 @@ impl Agent {
                     return;
                 }
             }
-            // Its file is still there, so the next agent goes on.
+            // The record is still on disk, so the next agent retries.
         });
     }
 }

@@ -59,7 +59,7 @@ impl Agent {
         }
     }
 
-    /// A container of a CNI network has exited.
+    /// Stops forwarding for a CNI container that has exited.
     pub(crate) fn stop_forwarding_for(&self, attachment: &Attachment) {
         for address in addresses(attachment) {
             // Fails if there is no guard.
@@ -69,7 +69,8 @@ impl Agent {
         }
     }
 
-    /// This agent has no links any more.
+    /// Disables forwarding after this agent's links were removed, unless another agent still has
+    /// links.
     pub(crate) fn stop_forwarding(&self) -> io::Result<()> {
         let _alone = kernel::take_turns();
         let mut firewall = lock(&self.firewall);

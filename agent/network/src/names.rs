@@ -1,19 +1,19 @@
-//! What an agent's links and rules are called, so that several agents on one machine leave each
-//! other's alone.
+//! The names of an agent's links and rules, chosen so that several agents on one host do not
+//! interfere.
 
 use std::net::Ipv4Addr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-/// All agents' links begin with this.
+/// The prefix of all agents' link names.
 pub(crate) const EVERY: &str = "allot";
 
-/// The names of one agent, made from its folder.
+/// The link and table names of one agent, derived from its directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Names(String);
 
 impl Names {
-    /// `folder` must be absolute and free of links, or an agent would not know its own again.
+    /// The path must be canonical, or a restarted agent would not recognize its own names.
     pub(crate) fn of(folder: &Path) -> Self {
         // A link's name has at most 15 bytes, and the last four are for the container.
         let mut rest = crc32fast::hash(folder.as_os_str().as_bytes());
@@ -30,12 +30,12 @@ impl Names {
         &self.0
     }
 
-    /// How the links of this agent's containers begin.
+    /// The prefix of the links of this agent's containers.
     pub(crate) fn links(&self) -> String {
         format!("{}-", self.0)
     }
 
-    /// The machine's end of the link to the container with that address.
+    /// The host's end of the link to the container with this address.
     pub(crate) fn link(&self, address: Ipv4Addr) -> String {
         format!("{}{}", self.links(), address.octets()[3])
     }

@@ -1,4 +1,4 @@
-//! The networks of one agent, and what all that happens to them shares.
+//! The networks of one agent, and the state that all operations on them share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -23,8 +23,8 @@ use crate::store::{Store, is_id};
 use crate::subnet::Subnet;
 use crate::table::{Change, Firewall};
 
-/// The networks of one agent. Dropping it ends what the agent itself passes on; links and rules
-/// stay, for the containers and for the next agent.
+/// The networks of one agent. Dropping it stops the agent's proxies. Links and rules remain for the
+/// containers and for the next agent.
 #[derive(Debug)]
 pub struct Networks {
     agent: Arc<Agent>,
@@ -37,31 +37,32 @@ pub(crate) struct Agent {
     pub(crate) names: Names,
     pub(crate) store: Store,
     pub(crate) books: Mutex<Books>,
-    /// Wakes those who wait for a port or an address.
+    /// Wakes requests that wait for a port or an address to be released.
     pub(crate) given_back: Notify,
-    /// The range of addresses, with everything around it that containers need. Made for the first
-    /// one that asks.
+    /// The agent's subnet. It is set up, with everything else that containers need, for the first
+    /// container that requests it.
     pub(crate) range: OnceCell<Subnet>,
-    /// Held while the table changes, so that one made anew has what the books have. Whoever needs
-    /// both takes this before the books.
+    /// Held while the table changes, so that a recreated table matches the assignments. Lock this
+    /// before `books`.
     pub(crate) firewall: Mutex<Firewall>,
-    /// Apart from the firewall, since looking through many connections takes a while.
+    /// Separate from `firewall`, because scanning many connections is slow.
     pub(crate) connections: Mutex<Netfilter>,
     pub(crate) served: Mutex<BTreeMap<String, Vec<Served>>>,
-    /// Of containers; plugins want to see theirs once more, others may serve again.
+    /// The containers' namespaces. CNI plugins need theirs again for removal, and the others may be
+    /// reused.
     pub(crate) namespaces: Mutex<BTreeMap<String, OwnedFd>>,
     pub(crate) spares: Mutex<Spares>,
-    /// Passes questions for names on to a server that containers do not reach.
+    /// Forwards DNS queries to a server that containers cannot reach.
     pub(crate) resolver: OnceCell<Vec<Served>>,
     pub(crate) cluster: Option<Cluster>,
 }
 
 impl Networks {
-    /// `live` are the containers that still run: what belongs to them goes on working, everything
+    /// Recovers the agent's networks. Those of the `live` containers keep working, and everything
     /// else that an earlier agent left is removed.
     ///
     /// # Errors
-    /// A sentence, when the folder or the range of addresses cannot be used.
+    /// The directory or the address range cannot be used.
     pub fn open(
         settings: Settings,
         live: &BTreeSet<String>,
@@ -103,12 +104,12 @@ impl Networks {
         })
     }
 
-    /// Makes the network namespace that `request` asks for.
+    /// Creates the network namespace that `request` asks for.
     ///
-    /// A call that is given up midway is undone by [`Networks::detach`].
+    /// If the call is cancelled midway, [`Networks::detach`] undoes it.
     ///
     /// # Errors
-    /// A sentence that names what is in the way; nothing is left behind then.
+    /// A message that names the cause. Nothing is left behind in that case.
     pub fn attach(
         &self,
         request: Request,
@@ -145,10 +146,11 @@ impl Networks {
         })
     }
 
-    /// The network that an earlier agent attached for `request`; `None` if it must be attached anew.
+    /// The network that an earlier agent attached for `request`, or `None` if it must be attached
+    /// again.
     ///
-    /// `namespace` is that of a process that is still in it. Without one, the namespace has ended,
-    /// and the built-in bridge creates another with the same address.
+    /// `namespace` is that of a process that is still in it. Without one, the namespace no longer
+    /// exists, and the built-in bridge creates another with the same address.
     ///
     /// # Errors
     /// As [`Networks::attach`].
@@ -160,32 +162,33 @@ impl Networks {
         Box::pin(async move { self.agent.reattach(request, namespace).await })
     }
 
-    /// Takes everything back that [`Networks::attach`] gave, after the container's end.
+    /// Releases everything that [`Networks::attach`] set up, after the container has exited.
     pub async fn detach(&self, container: &str) {
         self.agent.detach(container).await;
     }
 
-    /// As [`Networks::detach`], and the next container may have the same network, which spares the
-    /// kernel most of the work.
+    /// As [`Networks::detach`], but the next container may reuse the network, which saves most of
+    /// the kernel's work.
     ///
-    /// Only for a container whose processes are all gone, and were never able to change their
-    /// network: without CAP_NET_ADMIN, and with `/proc/sys` read-only.
+    /// Use it only for a container whose processes have all exited and were never able to change
+    /// their network: without CAP_NET_ADMIN, and with `/proc/sys` read-only.
     pub async fn detach_unchanged(&self, container: &str) {
         self.agent.recycle(container).await;
     }
 
-    /// Leaves nothing of this agent on the machine, when it goes for good; no container can be
-    /// connected afterwards.
+    /// Removes all of this agent's network state from the host when the agent leaves permanently.
+    /// No container can be attached afterwards.
     pub async fn leave(&self) {
         self.agent.leave().await;
     }
 
-    /// Where a container can be reached.
+    /// A container's address.
     pub fn address(&self, container: &str) -> Option<IpAddr> {
         lock(&self.agent.books).get(container)?.address()
     }
 
-    /// What the master must know, now and after each change; `None` outside the cluster network.
+    /// The current report for the master, updated on each change. `None` outside the cluster
+    /// network.
     pub fn reports(&self) -> Option<watch::Receiver<NetworkReport>> {
         Some(self.agent.cluster.as_ref()?.report.subscribe())
     }
@@ -204,13 +207,13 @@ impl Networks {
         self.agent.cluster_dns(scope)
     }
 
-    /// Whether [`Networks::cluster_dns`] is worth asking.
+    /// Whether [`Networks::cluster_dns`] can return a configuration.
     pub fn may_serve_names(&self) -> bool {
         let serves = |own: &Cluster| own.is_eager() || own.offer().resolver.is_some();
         self.agent.cluster.as_ref().is_some_and(serves)
     }
 
-    /// What can be asked for here: the built-in networks, and the operator's.
+    /// The names of the available networks: the built-in ones and the operator's.
     pub fn names(&self) -> Vec<String> {
         self.agent.brought().names()
     }
@@ -227,7 +230,8 @@ impl Agent {
         if let Some(subnet) = self.range.get() {
             return Ok(*subnet);
         }
-        // On a task of its own: whoever asked first may give up, but half a range helps nobody.
+        // Run on a separate task, so that cancelling the first caller does not leave the range half
+        // configured.
         let agent = self.clone();
         let make = tokio::spawn(async move {
             let make = || async {
@@ -261,7 +265,8 @@ impl Agent {
     }
 }
 
-/// Machines should differ, so that a site may route to all of them one day.
+/// Differs between hosts, so that they tend to choose distinct subnets and a site could route to
+/// all of them.
 fn start_of_search(folder: &std::path::Path) -> u32 {
     let machine = nix::unistd::gethostname().unwrap_or_default();
     let both = [
@@ -271,7 +276,7 @@ fn start_of_search(folder: &std::path::Path) -> u32 {
     crc32fast::hash(&both.concat())
 }
 
-/// Runs what waits for the kernel where it holds nobody up.
+/// Runs blocking kernel calls on the blocking thread pool.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ContainerNetworkError> + Send + 'static,
 ) -> Result<T, ContainerNetworkError> {
@@ -279,7 +284,8 @@ pub(crate) async fn blocking<T: Send + 'static>(
     done.unwrap_or_else(|error| Err(ContainerNetworkError::Aborted(error)))
 }
 
-/// What is guarded is whole between any two statements, so a panic elsewhere does not spoil it.
+/// Ignores poisoning: the guarded state is consistent between any two statements, so a panic cannot
+/// corrupt it.
 pub(crate) fn lock<T>(guarded: &Mutex<T>) -> MutexGuard<'_, T> {
     guarded.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,4 +1,4 @@
-//! What the agent asks for, and what it gets.
+//! The agent's network requests and their results.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -11,17 +11,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::subnet::Subnet;
 
-/// What one agent's networks are made of.
+/// The configuration of one agent's networks.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// Belongs to this crate alone: what it must know after a restart. Its path names the agent's
-    /// links and rules, so it must stay the same.
+    /// The directory for the state that must survive a restart, used only by this crate. The names
+    /// of the agent's links and rules derive from its path, so it must not change.
     pub folder: PathBuf,
-    /// Each agent takes a /24 out of this range that nobody on its machine routes yet.
+    /// Each agent takes a /24 from this range that is not yet routed on its host.
     pub pool: Subnet,
-    /// Where an operator's CNI configurations are; read whenever a network is asked for.
+    /// The directory of the operator's CNI configurations, read whenever a network is requested.
     pub cni_config_dir: Option<PathBuf>,
-    /// Where CNI plugins are looked for, the first folder first.
+    /// The directories that are searched for CNI plugins, in order.
     pub cni_plugin_dirs: Vec<PathBuf>,
     /// `None`: the agent takes no part in the cluster network.
     pub cluster: Option<ClusterSettings>,
@@ -33,14 +33,14 @@ pub struct ClusterSettings {
     /// Where other agents reach this one; on loopback, only those of this host do. With `None`, it
     /// leaves the host's network alone until its first container needs an address.
     pub address: Option<Ipv4Addr>,
-    /// Otherwise it only proxies published ports.
+    /// Without root, the agent only proxies published ports.
     pub is_root: bool,
-    /// The command that runs [`crate::standby_main`]; the folder is appended. Empty: names are not
-    /// served while the agent restarts.
+    /// The command that runs [`crate::standby_main`], to which the state directory is appended. If
+    /// empty, DNS is not served while the agent restarts.
     pub standby: Vec<OsString>,
 }
 
-/// A container's place in the cluster network.
+/// A container's DNS search domains and isolation in the cluster network.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scope {
     /// The domains of its short names, its own group's first.
@@ -52,28 +52,28 @@ pub struct Scope {
 }
 
 impl Settings {
-    /// Few sites route addresses of 10.213.0.0/16, and neither Docker nor Kubernetes' usual
-    /// networks take any.
+    /// The default pool. Few sites route 10.213.0.0/16, and the usual networks of Docker and
+    /// Kubernetes do not overlap it.
     pub const POOL: &str = "10.213.0.0/16";
 }
 
-/// A container that wants a network namespace of its own.
+/// A container's request for its own network namespace.
 #[derive(Debug, Clone)]
 pub struct Request {
     pub container: String,
     pub network: Network,
-    /// Ports of the machine that lead to ports of the container.
+    /// Host ports that are forwarded to ports of the container.
     pub ports: Vec<PortMapping>,
-    /// Plugins that answer questions for names are told this one.
+    /// Passed to CNI plugins that serve DNS.
     pub hostname: Option<String>,
-    /// All plugins are told these.
+    /// Passed to all CNI plugins.
     pub labels: BTreeMap<String, String>,
     pub scope: Scope,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Network {
-    /// Loopback alone.
+    /// Loopback only.
     None,
     /// An address of the agent's own range, from which all others can be reached.
     Bridge,
@@ -86,13 +86,13 @@ pub struct PortMapping {
     pub host_port: u16,
     pub container_port: u16,
     pub protocol: Protocol,
-    /// The only address of the machine that has the port; `None`: all of them.
+    /// The host address to bind the port to, or `None` for all addresses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_ip: Option<IpAddr>,
 }
 
 impl PortMapping {
-    /// Whether both need the same socket of the machine.
+    /// Whether both mappings need the same host socket.
     pub(crate) fn overlaps(&self, other: &Self) -> bool {
         let addresses = self.host_ip.zip(other.host_ip);
         (self.protocol, self.host_port) == (other.protocol, other.host_port)
@@ -100,7 +100,7 @@ impl PortMapping {
     }
 }
 
-/// The machine's side of it, such as `8080/tcp` or `127.0.0.1:8080/tcp`.
+/// The host side of the mapping, such as `8080/tcp` or `127.0.0.1:8080/tcp`.
 impl fmt::Display for PortMapping {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.host_ip {
@@ -123,7 +123,7 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// As in an IP header.
+    /// The protocol number in an IP header.
     pub(crate) const fn number(self) -> u8 {
         match self {
             Self::Tcp => 6,
@@ -144,14 +144,14 @@ impl fmt::Display for Protocol {
 /// A network namespace that is ready for a container's first process.
 #[derive(Debug)]
 pub struct Attached {
-    /// Lives as long as a process is in it or somebody has it open.
+    /// The namespace exists as long as a process is in it or a descriptor for it is open.
     pub namespace: OwnedFd,
     pub addresses: Vec<IpAddr>,
     pub gateway: Option<IpAddr>,
     pub dns: Dns,
 }
 
-/// What belongs into the container's `resolv.conf`.
+/// The contents of the container's `resolv.conf`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Dns {
     pub servers: Vec<IpAddr>,

@@ -1,30 +1,31 @@
-//! Where containers ask for names.
+//! Chooses the DNS servers for containers.
 
 use std::net::{IpAddr, Ipv4Addr};
 
 use crate::request::Dns;
 
-/// What the machine itself uses, and what `systemd-resolved` uses where it stands in between.
+/// The host's configuration, and the upstream configuration of `systemd-resolved` where that is the
+/// stub resolver.
 const FILES: [&str; 2] = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
 
 /// Servers and search domains of this machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Resolver {
-    /// What containers reach by themselves.
+    /// The configuration with the servers that containers can reach directly.
     pub(crate) dns: Dns,
-    /// If they reach none: the one that the machine asks, on its loopback or over IPv6.
+    /// If containers can reach no server: the one that the host uses, on its loopback or over IPv6.
     pub(crate) behind: Option<IpAddr>,
 }
 
 impl Resolver {
-    /// Read anew for each container: networks change.
+    /// Read again for each container, because networks change.
     pub(crate) fn of_this_machine() -> Self {
         let read = |file| std::fs::read_to_string(file).unwrap_or_default();
         let [first, second] = FILES.map(read);
         Self::choose(&first, &second)
     }
 
-    /// The servers that this machine's programs ask.
+    /// The DNS servers that programs on this host use.
     pub(crate) fn servers_of_this_machine() -> Vec<IpAddr> {
         let mut servers = parse(&std::fs::read_to_string(FILES[0]).unwrap_or_default()).servers;
         if servers.is_empty() {
@@ -40,7 +41,7 @@ impl Resolver {
             dns
         };
         let machine = parse(first);
-        // Without any, programs ask 127.0.0.1 (resolv.conf(5)).
+        // Without a server, programs query 127.0.0.1 (resolv.conf(5)).
         let asked = machine.servers.first().copied();
         let asked = asked.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
         let mut dns = near(machine);
@@ -52,7 +53,7 @@ impl Resolver {
     }
 }
 
-/// resolv.conf(5), of which the last `search` or `domain` counts.
+/// Parses resolv.conf(5). The last `search` or `domain` line wins.
 fn parse(text: &str) -> Dns {
     let mut dns = Dns::default();
     for line in text.lines() {
@@ -61,7 +62,7 @@ fn parse(text: &str) -> Dns {
         let words = words.map(str::to_owned);
         match keyword {
             "nameserver" => {
-                // A link's name after `%` means nothing in another namespace.
+                // An interface name after `%` is meaningless in another namespace.
                 dns.servers
                     .extend(words.take(1).filter_map(|word| word.parse::<IpAddr>().ok()));
             }

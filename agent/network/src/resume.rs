@@ -1,4 +1,5 @@
-//! Going on where an earlier agent stopped, at whatever instant that was, and going for good.
+//! Recovery after an earlier agent stopped at any point, and cleanup when the agent leaves
+//! permanently.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,8 +17,8 @@ use crate::subnet::Subnet;
 use crate::table::Change;
 
 impl Agent {
-    /// The books have the containers that still run; `dead` are those that ended meanwhile.
-    /// `has_tasks` counts those on the host's network too.
+    /// Recovers the networks. The assignments hold the containers that still run, and `dead` those
+    /// that exited meanwhile. `has_tasks` includes tasks on the host's network.
     pub(crate) async fn resume(self: &Arc<Self>, dead: BTreeMap<String, Record>, has_tasks: bool) {
         let live: Vec<(String, Record)> = {
             let books = lock(&self.books);
@@ -49,7 +50,7 @@ impl Agent {
         }
     }
 
-    /// Whether the gateway of an earlier agent is needed without containers. It goes if the agent
+    /// Whether an earlier agent's gateway is needed without containers. It is removed if the agent
     /// should have another subnet.
     fn serves_cluster(&self, has_tasks: bool) -> bool {
         let (Some(cluster), Some(own)) = (&self.cluster, self.store.subnet()) else {
@@ -60,7 +61,7 @@ impl Agent {
         (cluster.is_eager() || has_tasks) && is_right && kernel::has_link(self.names.agent())
     }
 
-    /// Does what the next agent would do if no container ran any more.
+    /// Cleans up as the next agent would if no container were running.
     pub(crate) async fn leave(self: &Arc<Self>) {
         let names: Vec<String> = {
             let books = lock(&self.books);
@@ -92,7 +93,7 @@ impl Agent {
 
     fn remove_leftovers(&self, wanted: &BTreeSet<String>) -> Result<(), ContainerNetworkError> {
         if wanted.is_empty() && self.store.subnet().is_some() {
-            // Most often there is none.
+            // Usually the table does not exist.
             let mut firewall = lock(&self.firewall);
             let _ = firewall.table.change(&self.names, &Rules::None);
             let _ = firewall.table.leave_others(&self.names);
@@ -114,7 +115,8 @@ impl Agent {
         Ok(())
     }
 
-    /// Links and rules of running containers have gone on without an agent; its sockets have not.
+    /// Recovers running containers. Their links and rules outlived the agent, but its sockets did
+    /// not.
     async fn keep(self: &Arc<Self>, subnet: Subnet, live: Vec<(String, Record)>) {
         let agent = self.clone();
         let held = blocking(move || {

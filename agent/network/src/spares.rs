@@ -1,8 +1,8 @@
-//! Networks of containers that have ended, kept a while for the next ones.
+//! Network namespaces of exited containers, kept briefly for reuse.
 //!
-//! Making a namespace with a link and taking it apart again costs the kernel 3 ms, for much of
-//! which all others wait. Where jobs of milliseconds follow each other that would be most of what
-//! they cost. One that waits takes 300 KiB.
+//! Creating and destroying a namespace with a link costs the kernel 3 ms, much of it under a lock
+//! that blocks all others. For a sequence of millisecond jobs, that would be most of their cost. An
+//! idle namespace takes 300 KiB.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -10,9 +10,10 @@ use std::os::fd::OwnedFd;
 
 #[derive(Debug, Default)]
 pub(crate) struct Spares {
-    /// By their addresses, which they keep: whoever gets the address gets the network too.
+    /// Keyed by address. A namespace keeps its address, so the next container with that address
+    /// gets it.
     waiting: BTreeMap<Ipv4Addr, Spare>,
-    /// Whether somebody calls [`Spares::age`] now and then.
+    /// Whether a task calls [`Spares::age`] periodically.
     is_watched: bool,
 }
 
@@ -23,7 +24,8 @@ struct Spare {
 }
 
 impl Spares {
-    /// Whether the caller must see to it that [`Spares::age`] is called until none is left.
+    /// Keeps a namespace. Returns whether the caller must arrange for [`Spares::age`] to be called
+    /// until none is left.
     pub(crate) fn keep(&mut self, address: Ipv4Addr, namespace: OwnedFd) -> bool {
         let spare = Spare {
             namespace,
@@ -37,7 +39,8 @@ impl Spares {
         Some(self.waiting.remove(&address)?.namespace)
     }
 
-    /// Gives up those that were there at the last call already. Whether any are left.
+    /// Drops the namespaces that were already present at the previous call. Returns whether any are
+    /// left.
     pub(crate) fn age(&mut self) -> bool {
         self.waiting
             .retain(|_, spare| !std::mem::replace(&mut spare.is_old, true));

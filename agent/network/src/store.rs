@@ -1,8 +1,8 @@
-//! What is written down, so that the next agent knows it.
+//! Persisted network state for the next agent.
 //!
-//! A file for each container, and the agent's range of addresses. A killed agent has written a
-//! file or not, never half of one. After a power failure only what plugins keep is left to clean
-//! up, so only that is forced to the disk.
+//! There is one file per container, and one for the agent's address range. Container files are
+//! written atomically, so a killed agent never leaves a partial one. After a power failure only the
+//! state of CNI plugins needs cleanup, so only their records are synced to disk.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -34,12 +34,12 @@ impl Store {
         Ok(Self { folder })
     }
 
-    /// Absolute and without links.
+    /// The canonical path of the state directory.
     pub(crate) fn folder(&self) -> &Path {
         &self.folder
     }
 
-    /// All containers that were written down and not removed.
+    /// All persisted container records.
     pub(crate) fn records(&self) -> Result<BTreeMap<String, Record>, NetworkStoreError> {
         let folder = self.folder.join("containers");
         let said = |error| NetworkStoreError::Read {
@@ -55,14 +55,14 @@ impl Store {
             let record = fs::read(entry.path()).map_err(said)?;
             match serde_json::from_slice(&record) {
                 Ok(record) if is_id(&container) => drop(records.insert(container, record)),
-                // Half of a file, from under its temporary name or a power failure.
+                // A partial file: a temporary file, or the result of a power failure.
                 _ => drop(fs::remove_file(entry.path())),
             }
         }
         Ok(records)
     }
 
-    /// As [`Store::records`], for a process that does not own the folder and changes nothing.
+    /// As [`Store::records`], but read-only, for a process that does not own the directory.
     pub(crate) fn peek(folder: &Path) -> BTreeMap<String, Record> {
         let entries = fs::read_dir(folder.join("containers"))
             .into_iter()
@@ -132,8 +132,8 @@ impl Store {
         }
     }
 
-    /// Where the search for free addresses goes on. Not knowing it costs nothing but an address
-    /// that is used again sooner.
+    /// The position at which the search for a free address continues. Losing it only means that an
+    /// address is reused sooner.
     pub(crate) fn next(&self) -> u8 {
         let text = fs::read_to_string(self.folder.join("next")).unwrap_or_default();
         text.parse().unwrap_or_default()
@@ -144,7 +144,7 @@ impl Store {
     }
 }
 
-/// Whether a container can be called so, here and by plugins.
+/// Whether a container name is valid both here and for CNI plugins.
 pub(crate) fn is_id(container: &str) -> bool {
     let is_letter = |letter: char| letter.is_ascii_alphanumeric() || "_.-".contains(letter);
     container.starts_with(|first: char| first.is_ascii_alphanumeric())

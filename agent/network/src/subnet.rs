@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::str::FromStr;
 
-/// Such as `10.213.7.0/24`.
+/// An IPv4 range such as `10.213.7.0/24`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Subnet {
     first: u32,
@@ -27,7 +27,7 @@ impl Subnet {
         Ipv4Addr::from_bits(mask(self.length))
     }
 
-    /// The address at that place, counted from 0 and around the end.
+    /// The address at this zero-based offset, wrapping around at the end.
     pub fn at(self, place: u32) -> Ipv4Addr {
         Ipv4Addr::from_bits(self.first | place & !mask(self.length))
     }
@@ -40,11 +40,11 @@ impl Subnet {
         self.contains(other.at(0)) || other.contains(self.at(0))
     }
 
-    /// A /24 of this range that the machine does not route yet; the search begins at its
-    /// `start`th one, so that machines differ.
+    /// A /24 of this range that the host does not route yet. The search begins at index `start`, so
+    /// that hosts differ.
     ///
-    /// Routes wider than this range, such as a VPN's 10.0.0.0/8, count as default routes do:
-    /// the /24 is cut out of them.
+    /// Routes wider than this range, such as a VPN's 10.0.0.0/8, are treated like default routes:
+    /// the /24 is carved out of them.
     pub fn free_part(self, routed: &[Self], start: u32) -> Option<Self> {
         let n_parts = 1_u32 << 24_u8.saturating_sub(self.length);
         let parts = (0..n_parts).map(|n| self.at((start.wrapping_add(n) % n_parts) << 8));
@@ -52,7 +52,7 @@ impl Subnet {
         parts.find(|part| part.is_free(self, routed))
     }
 
-    /// Whether [`Subnet::free_part`] of `pool` may give this one.
+    /// Whether [`Subnet::free_part`] of `pool` may return this subnet.
     pub fn is_free(self, pool: Self, routed: &[Self]) -> bool {
         let mut narrow = routed
             .iter()

@@ -1,4 +1,5 @@
-//! Keeps the nftables table as the books say, whatever others do to the firewall.
+//! Keeps the nftables table consistent with the assignments, even if other programs change the
+//! firewall.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use crate::ports::Served;
 use crate::request::Protocol;
 use crate::subnet::Subnet;
 
-/// What has changed in the books.
+/// A change of the assignments that the table must reflect.
 #[derive(Debug)]
 pub(crate) enum Change {
     Whole,
@@ -22,7 +23,7 @@ pub(crate) enum Change {
     Withdrawn(Vec<Published>),
 }
 
-/// The agent's table, and what the operator has been told about it.
+/// The agent's table, and the warnings already logged about it.
 #[derive(Debug, Default)]
 pub(crate) struct Firewall {
     pub(crate) table: Netfilter,
@@ -32,13 +33,13 @@ pub(crate) struct Firewall {
 }
 
 impl Firewall {
-    /// From now on nothing is made anew.
+    /// Stops recreating the table.
     pub(crate) fn leave(&mut self) {
         self.watched = None;
         self.has_left = true;
     }
 
-    /// Once is enough: the same would be true of every container.
+    /// Logs a warning once, because it would be the same for every container.
     fn tell(&mut self, what: String) {
         if !self.told.contains(&what) {
             warn!("{what}");
@@ -48,7 +49,8 @@ impl Firewall {
 }
 
 impl Agent {
-    /// Blocks. Where there are no rules, or not for us, the agent passes everything on itself.
+    /// Updates the table. Blocks. If nftables is missing or not permitted, the agent proxies all
+    /// traffic itself.
     pub(crate) fn change_table(&self, subnet: Subnet, decide: impl FnOnce(&mut Books) -> Change) {
         let mut firewall = lock(&self.firewall);
         if firewall.has_left {
@@ -62,7 +64,7 @@ impl Agent {
             Change::Withdrawn(ports) => table.change(&self.names, &Rules::Withdraw(ports)),
             Change::Whole => Err(Errno::ENOENT),
         };
-        // Somebody else may have emptied the firewall since; then the table is made anew.
+        // Another program may have flushed the firewall. In that case the table is recreated.
         let changed = changed.or_else(|_| {
             let published = lock(&self.books).published();
             table.change(&self.names, &Rules::Whole(subnet, &published))
@@ -78,7 +80,7 @@ impl Agent {
         self.forget_connections(&change);
     }
 
-    /// What the kernel remembers of connections would otherwise outlive the change.
+    /// Deletes conntrack entries that would otherwise outlive the change.
     fn forget_connections(&self, change: &Change) {
         let mut connections = lock(&self.connections);
         match change {
@@ -100,9 +102,9 @@ impl Agent {
         }
     }
 
-    /// Mends the table now, and whenever somebody changes the firewall.
+    /// Repairs the table now, and whenever the firewall changes.
     pub(crate) async fn keep_table(self: &Arc<Self>, subnet: Subnet) {
-        /// Those who change a firewall change much of it at once.
+        /// Debounces firewall changes, which come in bursts.
         const PAUSE: Duration = Duration::from_millis(100);
         let mend = move |agent: Arc<Self>| {
             blocking(move || {
@@ -138,7 +140,7 @@ impl Agent {
         if firewall.has_left {
             return;
         }
-        // Whoever has no nftables has heard of it.
+        // If nftables is unavailable, that has already been logged.
         for advice in firewall.table.pass_others(&self.names).unwrap_or_default() {
             firewall.tell(advice);
         }

@@ -14,7 +14,7 @@ use std::process::{Command, ExitCode};
 use allotment_agent::{Config, LauncherCommand};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// As in `allot`, so that what is measured is what ships.
+/// The same allocator as in `allot`, so that benchmarks measure the shipped configuration.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -53,16 +53,16 @@ fn status(status: i32) -> ExitCode {
     u8::try_from(status).map_or(ExitCode::FAILURE, ExitCode::from)
 }
 
-/// Runs an agent until SIGTERM, after which its tasks go on, or SIGUSR1, with which they end.
+/// Runs an agent until SIGTERM, which leaves its tasks running, or SIGUSR1, which kills them.
 fn agent(master: &str, work_dir: &str, isolation: &str) -> ExitCode {
     let done = (|| -> Result<(), Box<dyn std::error::Error>> {
         let config = Config {
-            // The same again, when a test has executors that must find their agent.
+            // A fixed address lets a test's executors find the agent after a restart.
             listen: match std::env::var("ALLOT_TEST_LISTEN") {
                 Ok(address) => address.parse()?,
                 Err(_) => "127.0.0.1:0".parse()?,
             },
-            // However busy the machine that the tests run on.
+            // Long enough for a heavily loaded test machine.
             executor_reregistration_timeout: std::time::Duration::from_secs(30),
             masters: vec![master.to_owned()],
             work_dir: work_dir.into(),
@@ -71,7 +71,7 @@ fn agent(master: &str, work_dir: &str, isolation: &str) -> ExitCode {
             ),
             isolation: isolation.parse()?,
             launcher: LauncherCommand {
-                // A copy, when a test wants to do away with it.
+                // A test that deletes the launcher binary passes a copy.
                 program: std::env::var_os("ALLOT_TEST_LAUNCHER")
                     .map_or_else(|| "/proc/self/exe".into(), Into::into),
                 ..LauncherCommand::default()

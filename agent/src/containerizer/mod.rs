@@ -1,17 +1,18 @@
-//! The containerizer: three kinds of processes, a folder each.
+//! The containerizer: three kinds of processes, each with its own directory.
 //!
-//! - `supervisor`: in the agent. It prepares sandboxes, keeps a launcher alive and turns its news
-//!   into facts for the core.
-//! - `launcher`: one small process that starts, watches and ends containers.
-//! - `init`: the first process of each container, and of each further program in one.
-//! - `protocol`: what they say to each other and write down.
-//! - `isolators`: what stands between a container and the machine, one file each.
-//! - `unpack`: one that unpacks images where the agent is not root. `usage`: what a container uses now.
-//! - `sys`: all unsafe code. `floor`: what benchmarks compare with.
+//! - `supervisor`: runs in the agent. It prepares sandboxes, keeps a launcher alive and turns the
+//!   launcher's events into inputs for the core.
+//! - `launcher`: one small process that starts, monitors and kills containers.
+//! - `init`: the first process of each container, and of each additional program in a container.
+//! - `protocol`: the messages between these processes and the records that they persist.
+//! - `isolators`: the isolation between a container and the host, one file for each isolator.
+//! - `unpack`: the process that unpacks images for a non-root agent. `usage`: a container's current
+//!   resource usage.
+//! - `sys`: all unsafe code. `floor`: the baseline for benchmarks.
 //! - `cpu_time`: cheap CPU samples for oversubscription. `statistics`: Mesos' resource statistics.
-//! - `sockets`: which container is at the other end of a connection.
+//! - `sockets`: finds the container at the other end of a connection.
 //!
-//! What is started and ended, and when, is decided by [`crate::core`].
+//! [`crate::core`] decides which containers to start and kill, and when.
 
 mod cpu_time;
 mod init;

@@ -1,7 +1,7 @@
 //! Proves that the other end of a TCP connection to the agent belongs to a container.
 //!
 //! `/proc/PID/net/tcp` maps both addresses of a connection to the inode of its socket, and
-//! `/proc/PID/fd` shows who holds that inode. Everything here blocks.
+//! `/proc/PID/fd` shows which process holds that inode. Everything here blocks.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};

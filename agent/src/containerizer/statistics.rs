@@ -14,7 +14,7 @@ use crate::core::ContainerId;
 const TICKS_PER_SECOND: f64 = 100.0;
 const CGROUPS: &str = "/sys/fs/cgroup";
 
-/// Adds what a container uses now to `found`. Returns false if it has exited. Blocks.
+/// Adds a container's current usage to `found`. Returns false if the container has exited. Blocks.
 pub(crate) fn statistics(
     container: &ContainerId,
     init: i32,

@@ -1,12 +1,12 @@
-//! The process that unpacks a layer of an image where the agent is not root.
+//! The process that unpacks an image layer for an agent that is not root.
 
 use std::ffi::OsString;
 
 use super::isolators::UserNamespace;
 
-/// Unpacks the layer on standard input as the `arguments` say; returns the exit status.
+/// Unpacks the layer on standard input according to `arguments`; returns the exit status.
 ///
-/// Must be the only thing that its process does, before any thread is started.
+/// The calling process must do nothing else and must not have started any thread.
 #[must_use]
 pub fn unpack_main(arguments: &[OsString]) -> i32 {
     let entered = UserNamespace::for_mounts().enter();
@@ -19,7 +19,7 @@ pub fn unpack_main(arguments: &[OsString]) -> i32 {
     });
     match allotment_images::unpacker::serve(entered, arguments) {
         Ok(()) => 0,
-        // Nobody waits for the answer any more.
+        // The agent no longer waits for the reply.
         Err(_) => 1,
     }
 }

@@ -1,5 +1,7 @@
-//! What the processes of a container use at this moment. Read from `/proc`, which is there with and
-//! without cgroups; what a process used that has ended counts once its parent has waited for it.
+//! The current resource usage of a container's processes.
+//!
+//! It is read from `/proc`, which works with and without cgroups. An exited process's usage counts
+//! once its parent has waited for it.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,25 +10,25 @@ use nix::unistd::Pid;
 
 use super::init::tree::descendants;
 
-/// The unit of times in `/proc`, on every architecture that Linux still has.
+/// The unit of times in `/proc`, on every architecture that Linux still supports.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// Of all processes together.
+/// The combined usage of a container's processes.
 #[derive(Debug, Default)]
 pub(crate) struct Usage {
     pub(crate) cpu_seconds: f64,
-    /// Resident; what processes share is divided among them.
+    /// Resident memory. Shared pages are divided among the processes that share them.
     pub(crate) memory_kib: u64,
     pub(crate) processes: usize,
 }
 
-/// Of everything below a container's init. Blocks.
+/// The usage of all descendants of a container's init. Blocks.
 pub(crate) fn usage_below(init: i32) -> Usage {
     let mut usage = Usage::default();
     for pid in descendants(Pid::from_raw(init), &BTreeSet::new()) {
         let read = |file| fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
         let stat = read("stat");
-        // The name in parentheses may hold anything.
+        // The process name in parentheses may contain any character.
         let Some((_, fields)) = stat.rsplit_once(')') else {
             continue;
         };

@@ -1,9 +1,9 @@
 //! Checks of a running task, with Mesos' timings and rules (Mesos, `health-checks.md`).
 //!
-//! A *check* only reports what it finds, each time that changes. A *health check* also counts
-//! failures: none count within the grace period before the first success, and so many in a row
-//! end the task. The agent itself makes them, one at a time for each task and kind; how a probe is
-//! made is left to the edge.
+//! A *check* only reports its result, each time that changes. A *health check* also counts
+//! failures: none count within the grace period before the first success, and a configured number
+//! in a row kills the task. The agent itself runs them, one at a time for each task and kind. The
+//! edge performs the probes.
 
 use std::time::Duration;
 
@@ -12,20 +12,20 @@ use allotment_types::Timestamp;
 
 use super::exec::{Command, ExecCommandError};
 
-/// Between two probes at least. An interval of 0 means "again at once" (Mesos), which must not keep
-/// the agent from everything else.
+/// The minimum pause between two probes. In Mesos an interval of 0 means "repeat immediately",
+/// which must not starve the agent's other work.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 
-/// After how long a check that could not be tried is tried again, where its interval is longer:
-/// what kept it from being tried, a launcher that is just being replaced, is over by then.
+/// The retry delay for a probe that could not be attempted, if its interval is longer. The cause, a
+/// launcher that is being replaced, is resolved by then.
 pub(super) const NOT_MADE_PAUSE: Duration = Duration::from_secs(1);
 
-/// Which of a task's checks, probes and hooks.
+/// The kind of a task's check, probe or hook.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Which {
-    /// It reports.
+    /// A check, which only reports its result.
     Check,
-    /// It ends the task when it fails too often.
+    /// A health check, which kills the task after too many failures.
     Health,
     /// The startup probe of its lifecycle.
     Startup,
@@ -39,53 +39,53 @@ pub enum Which {
     PreStop,
 }
 
-/// What to try: inside the task's container, or on this machine's loopback address.
+/// The action of a probe, inside the task's container or on this machine's loopback address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Probe {
-    /// Run it, as the task's user and isolated as the task is.
+    /// Run a command as the task's user, with the task's isolation.
     Command(Box<Command>),
     /// `GET path`.
     Http {
-        /// Over TLS; whose certificate it is does not matter, as in Mesos.
+        /// Whether to use TLS. As in Mesos, the certificate is not verified.
         tls: bool,
-        /// Over IPv6.
+        /// Whether to use IPv6.
         ipv6: bool,
-        /// On which port.
+        /// The port.
         port: u16,
         /// Begins with a slash.
         path: String,
     },
-    /// Connect.
+    /// Open a TCP connection.
     Tcp {
-        /// Over IPv6.
+        /// Whether to use IPv6.
         ipv6: bool,
-        /// To which port.
+        /// The port.
         port: u16,
     },
     /// The network action of a lifecycle.
     Request(Box<super::Request>),
 }
 
-/// What came of it.
+/// The result of a probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Probed {
-    /// The command ended by itself.
+    /// The command exited by itself.
     Exited {
         /// Its exit code.
         code: i32,
-        /// The end of what it wrote.
+        /// The tail of its output.
         output: String,
     },
-    /// The answer's status.
+    /// The HTTP response status.
     Http(u16),
-    /// The port takes connections.
+    /// The port accepts connections.
     Connected,
-    /// Nobody listens there.
+    /// The connection was refused.
     Refused,
-    /// No answer, as a clause.
+    /// The probe got no result; holds the cause as a clause.
     Failed(String),
-    /// It could not be tried, for reasons that are not the task's, as a clause; so it says nothing
-    /// about the task.
+    /// The probe could not be attempted, for a reason unrelated to the task, so it does not count.
+    /// Holds the cause as a clause.
     NotMade(String),
 }
 
@@ -96,16 +96,16 @@ impl Probed {
     }
 }
 
-/// What a task has to do about it.
+/// The consequence of a probe result for its task.
 #[derive(Debug, PartialEq)]
 pub(super) enum Finding {
-    /// Nothing that is news.
+    /// Nothing has changed.
     Same,
-    /// The check's result has changed; perhaps with what its command wrote.
+    /// The check's result has changed. May include its command's output.
     Status(mesos::CheckStatusInfo, Option<String>),
-    /// It is healthy, for the first time or again.
+    /// The task is healthy, for the first time or again.
     Healthy,
-    /// It is not, and why; with `kill` it was so too often.
+    /// The task is unhealthy. `kill` is set if it has failed too often.
     Unhealthy { why: String, kill: bool },
 }
 
@@ -119,15 +119,15 @@ pub(super) struct Checker {
     delay: Duration,
     interval: Duration,
     health: Health,
-    /// When the task's program began; `None` before, and of one that an earlier version of the
-    /// agent wrote down without it.
+    /// When the task's program started; `None` before that, and for a task that an earlier agent
+    /// version checkpointed without this time.
     began: Option<Timestamp>,
-    /// When the next probe is due; `None` while one is made, or before the task runs.
+    /// When the next probe is due; `None` while one is in progress, or before the task runs.
     due_at: Option<Timestamp>,
     last: Option<mesos::CheckStatusInfo>,
 }
 
-/// What a health check adds.
+/// The additional state of a health check.
 #[derive(Debug, Clone, Default)]
 struct Health {
     grace: Duration,
@@ -135,20 +135,20 @@ struct Health {
     /// Statuses that are healthy; empty: 200 to 399.
     statuses: Vec<u32>,
     failures: u32,
-    /// It was told to be healthy, or not to be: the grace period is over.
+    /// Whether the task has been reported healthy or unhealthy, which ends the grace period.
     was_judged: bool,
 }
 
-/// What must outlast the agent of the checks of one task.
+/// The state of one task's checks that must survive an agent restart.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Findings {
-    /// When the task's program began, from where grace periods count.
+    /// When the task's program started. Grace periods count from there.
     pub(super) began: Option<Timestamp>,
-    /// What its health check found last.
+    /// The last result of its health check.
     pub(super) healthy: Option<bool>,
-    /// How often in a row that was a failure.
+    /// The number of consecutive health check failures.
     pub(super) failures: u32,
-    /// What its other check found last.
+    /// The last result of its other check.
     pub(super) last: Option<mesos::CheckStatusInfo>,
 }
 
@@ -180,10 +180,10 @@ pub(super) enum CheckSpecError {
     NegativeTime { name: &'static str, value: f64 },
 }
 
-/// The checks that a task asks for.
+/// The checks that a task requests.
 ///
 /// # Errors
-/// What cannot be checked, as a clause that follows "asks for".
+/// The invalid part, as a clause that follows "asks for".
 pub(super) fn checks(info: &mesos::TaskInfo) -> Result<Vec<Checker>, CheckSpecError> {
     let check = info.check.as_deref().map(check).transpose()?;
     let health = info.health_check.as_deref().map(health).transpose()?;
@@ -301,7 +301,7 @@ pub(super) fn port(number: u32) -> Result<u16, CheckSpecError> {
     }
 }
 
-/// How long a probe may take; 0 means for ever, as in Mesos.
+/// A probe's timeout; 0 means no limit, as in Mesos.
 fn timeout(value: f64) -> Result<Duration, CheckSpecError> {
     let timeout = seconds("timeout_seconds", value)?;
     Ok(if timeout.is_zero() {
@@ -311,7 +311,7 @@ fn timeout(value: f64) -> Result<Duration, CheckSpecError> {
     })
 }
 
-/// Reads a time; one that is too long for this machine is for ever.
+/// Parses a number of seconds. A value too large to represent means no limit.
 fn seconds(name: &'static str, value: f64) -> Result<Duration, CheckSpecError> {
     if value >= 0.0 {
         return Ok(Duration::try_from_secs_f64(value).unwrap_or(Duration::MAX));
@@ -320,13 +320,13 @@ fn seconds(name: &'static str, value: f64) -> Result<Duration, CheckSpecError> {
 }
 
 impl Checker {
-    /// The task runs.
+    /// Schedules the first probe, once the task runs.
     pub(super) fn begin(&mut self, now: Timestamp) {
         self.began = Some(now);
         self.due_at = Some(now + self.delay);
     }
 
-    /// Takes up what an earlier run of the agent found.
+    /// Restores the results of an earlier run of the agent.
     pub(super) fn recover(&mut self, findings: &Findings) {
         self.began = findings.began;
         match self.which {
@@ -339,7 +339,8 @@ impl Checker {
         }
     }
 
-    /// The task runs on after a restart of the agent: delay and grace period go on.
+    /// Resumes probing after an agent restart. The delay and grace period still count from the
+    /// task's start.
     pub(super) fn resume(&mut self, now: Timestamp) {
         let began = *self.began.get_or_insert(now);
         let soon = now + self.delay.min(self.interval);
@@ -350,7 +351,7 @@ impl Checker {
         self.began
     }
 
-    /// How often in a row a health check failed.
+    /// The number of consecutive health check failures.
     pub(super) const fn failures(&self) -> u32 {
         self.health.failures
     }
@@ -359,12 +360,12 @@ impl Checker {
         self.due_at
     }
 
-    /// Whether a probe is to be made now; it is under way from then on.
+    /// Whether a probe is due now. If so, it counts as in progress from now on.
     pub(super) fn take_due(&mut self, now: Timestamp) -> bool {
         self.due_at.take_if(|at| *at <= now).is_some()
     }
 
-    /// What the check found last; of a health check, nothing.
+    /// The check's last result; `None` for a health check.
     pub(super) const fn last(&self) -> Option<&mesos::CheckStatusInfo> {
         self.last.as_ref()
     }
@@ -407,7 +408,7 @@ impl Checker {
         }
         health.was_judged = true;
         health.failures += 1;
-        // 0 is as good as 1 (Mesos).
+        // As in Mesos, 0 is treated as 1.
         let failures_max = health.failures_max.max(1);
         Finding::Unhealthy {
             kill: health.failures >= failures_max,
@@ -420,7 +421,7 @@ impl Checker {
 }
 
 impl Health {
-    /// What is wrong with a result; `None`: nothing.
+    /// Why a result is a failure; `None` for a success.
     fn fault(&self, probed: &Probed) -> Option<String> {
         match probed {
             Probed::Connected | Probed::NotMade(_) | Probed::Exited { code: 0, .. } => None,
@@ -445,7 +446,7 @@ impl Health {
     }
 }
 
-/// What a check's result has to say beside its status.
+/// The message that accompanies a check's status.
 fn said(probed: &Probed) -> Option<String> {
     match probed {
         Probed::Exited { output, .. } => (!output.is_empty()).then(|| output.clone()),
@@ -454,7 +455,7 @@ fn said(probed: &Probed) -> Option<String> {
     }
 }
 
-/// As the wire shows it; empty before the first result and when there was none.
+/// The check status for the wire. It is empty before the first result and if the probe gave none.
 fn status(probe: &Probe, probed: Option<&Probed>) -> mesos::CheckStatusInfo {
     match probe {
         Probe::Command(_) => mesos::CheckStatusInfo {

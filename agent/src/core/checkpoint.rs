@@ -1,7 +1,7 @@
-//! What an agent wrote down, read again: records folded into what they amount to.
+//! Rebuilds an agent's state by replaying its checkpoint records.
 //!
-//! A record that cannot be understood costs what it said and nothing else: it is reported, and
-//! the rest counts. Where records lie and how they are guarded is left to the edge.
+//! An invalid record loses only its own information: it is reported, and the other records still
+//! apply. The edge stores the records and protects their integrity.
 
 mod error;
 
@@ -21,11 +21,11 @@ use super::sandbox::{ContainerId, Owner, SandboxId};
 use super::task::{Host, Hosted};
 pub use error::CheckpointRecordError;
 
-/// The state of an agent as its records tell it.
+/// The state of an agent according to its records.
 #[derive(Debug, Default)]
 pub struct Checkpoint {
     agent: Option<AgentId>,
-    /// Of the machine when it was written; empty: nothing was.
+    /// The machine's boot id when the checkpoint was written; empty if nothing was written.
     boot_id: String,
     resources: Option<Resources>,
     frameworks: BTreeMap<FrameworkId, mesos::FrameworkInfo>,
@@ -34,7 +34,7 @@ pub struct Checkpoint {
     nested: BTreeMap<ContainerId, nested::Entry>,
 }
 
-/// A task as it was when the agent ended.
+/// A task as it was when the agent exited.
 #[derive(Debug)]
 pub(super) struct Saved {
     pub(super) agent: AgentId,
@@ -43,17 +43,17 @@ pub(super) struct Saved {
     pub(super) container: ContainerId,
     pub(super) progress: allot::TaskProgress,
     pub(super) host: Host,
-    /// Of a task with a lifecycle: its index in its group.
+    /// For a task with a lifecycle, its index in its group.
     pub(super) position: Option<u32>,
 }
 
-/// An executor as it was when the agent ended.
+/// An executor as it was when the agent exited.
 #[derive(Debug, Clone)]
 pub(super) struct SavedExecutor {
     pub(super) agent: AgentId,
     pub(super) info: mesos::ExecutorInfo,
     pub(super) container: ContainerId,
-    /// Of a custom one.
+    /// The token of a custom executor.
     pub(super) token: Option<String>,
     pub(super) progress: Option<allot::ExecutorProgress>,
 }
@@ -63,21 +63,22 @@ pub(super) struct SavedExecutor {
 pub struct Earlier {
     /// Its name.
     pub container: ContainerId,
-    /// Its sandbox, relative to the work folder; of a nested one, that of the topmost above it.
+    /// Its sandbox, relative to the work directory. For a nested container, that of its top-level
+    /// ancestor.
     pub sandbox: String,
     /// The run of the default executor that it belongs to.
     pub run: Option<ContainerId>,
-    /// Set for a nested one.
+    /// Set for a nested container.
     pub nested: Option<Nesting>,
     /// Bytes of disk it was granted; `None`: not counted.
     pub disk_limit_bytes: Option<u64>,
 }
 
 impl Checkpoint {
-    /// Takes in the next record.
+    /// Applies the next record.
     ///
     /// # Errors
-    /// What cannot be understood and what becomes of it, as a sentence.
+    /// A sentence that describes the invalid record and its consequence.
     pub fn apply(&mut self, record: Record) -> Result<(), CheckpointRecordError> {
         match record {
             Record::Agent(agent) => {
@@ -199,24 +200,24 @@ impl Checkpoint {
             })
     }
 
-    /// The agent's id, once a master gave it one.
+    /// The agent's id, once a master has assigned one.
     pub const fn agent(&self) -> Option<&AgentId> {
         self.agent.as_ref()
     }
 
-    /// Keeps an id that was remembered elsewhere, where the records hold none.
+    /// Uses an id that was stored elsewhere if the records have none.
     pub fn or_agent(&mut self, agent: Option<AgentId>) {
         if self.agent.is_none() {
             self.agent = agent;
         }
     }
 
-    /// What the agent had.
+    /// The agent's total resources.
     pub const fn resources(&self) -> Option<&Resources> {
         self.resources.as_ref()
     }
 
-    /// What its tasks and executors hold; of a shared volume, one copy.
+    /// The resources that its tasks and executors hold. A shared volume counts once.
     pub fn held(&self) -> Resources {
         let total = self.resources.clone().unwrap_or_default();
         let mut held = Resources::EMPTY;
@@ -231,7 +232,7 @@ impl Checkpoint {
         held
     }
 
-    /// The containers that may be there.
+    /// The containers that may still exist.
     pub fn containers(&self) -> Vec<Earlier> {
         let live = self.tasks.iter();
         let live = live.filter(|(_, saved)| saved.is_live() && !saved.is_idle());
@@ -301,8 +302,8 @@ impl Checkpoint {
         &self.boot_id
     }
 
-    /// Frameworks, executors and tasks; those of a framework whose record is lost come with what
-    /// is known of it, its id.
+    /// Splits this into frameworks, executors and tasks. A framework whose record is lost is
+    /// returned with only its id.
     pub(super) fn into_parts(self) -> Parts {
         let Self {
             mut frameworks,
@@ -335,7 +336,7 @@ impl Checkpoint {
     }
 }
 
-/// What a checkpoint holds.
+/// The contents of a checkpoint.
 #[derive(Debug)]
 pub(super) struct Parts {
     pub(super) frameworks: BTreeMap<FrameworkId, mesos::FrameworkInfo>,
@@ -345,13 +346,13 @@ pub(super) struct Parts {
 }
 
 impl SavedExecutor {
-    /// Its own, which were accepted.
+    /// The executor's own resources, which were validated when it was accepted.
     pub(super) fn resources(&self) -> Resources {
         resources_from_wire(&self.info.resources).unwrap_or_default()
     }
 }
 
-/// What a recorded task runs in.
+/// The executor or group that a checkpointed task runs in.
 fn host(
     task: &mesos::TaskInfo,
     group: Option<u64>,
@@ -403,7 +404,7 @@ impl Saved {
         self.progress.phase() != allot::task_progress::Phase::Ended
     }
 
-    /// What it holds while it is live; it was accepted with resources that make sense.
+    /// The resources that it holds while it is live. They were validated when it was accepted.
     pub(super) fn resources(&self) -> Resources {
         if self.is_live() && self.framework.as_str() != super::STANDALONE {
             resources_from_wire(&self.info.resources).unwrap_or_default()

@@ -1,8 +1,9 @@
-//! What a task asks of its container beyond a command and resources: limits above the request,
-//! powers, POSIX limits, volumes.
+//! A task's container settings beyond its command and resources: limits above the request,
+//! capabilities, POSIX limits and volumes.
 //!
-//! Read from `TaskInfo` once and checked; what this agent does not know is refused, never left
-//! out. Whether the agent's isolators can give it is seen where the container is made.
+//! They are read from `TaskInfo` once and validated. Anything that this agent does not support is
+//! rejected, never ignored. Whether the agent's isolators can provide them is checked when the
+//! container is created.
 
 mod error;
 
@@ -23,34 +24,34 @@ pub use error::ConfinementError;
 /// The longest secret, in bytes.
 const SECRET_LEN_MAX: usize = 1024 * 1024;
 
-/// What one task asks of its container. Travels to the launcher as it is.
+/// One task's container settings. They are sent to the launcher unchanged.
 #[derive(Clone, PartialEq, Message)]
 pub struct Confinement {
-    /// Thousandths of a core that it must not exceed; [`Self::UNLIMITED`] lifts a general ceiling.
+    /// The CPU limit in thousandths of a core; [`Self::UNLIMITED`] lifts the agent's general limit.
     #[prost(uint64, optional, tag = "1")]
     pub cpus_limit_milli: Option<u64>,
-    /// Bytes of memory it was granted, where its limit is another number.
+    /// The bytes of memory that it was granted, if its limit differs.
     #[prost(uint64, optional, tag = "2")]
     pub memory_request_bytes: Option<u64>,
-    /// Capabilities it starts with, one bit each by Linux' numbers.
+    /// Its initial capabilities, one bit each by their Linux numbers.
     #[prost(uint64, optional, tag = "3")]
     pub effective_capabilities: Option<u64>,
     /// Capabilities it may gain.
     #[prost(uint64, optional, tag = "4")]
     pub bounding_capabilities: Option<u64>,
-    /// It wants no system call filter.
+    /// Whether it requests no system call filter.
     #[prost(bool, tag = "5")]
     pub seccomp_unconfined: bool,
     /// POSIX limits.
     #[prost(message, repeated, tag = "6")]
     pub rlimits: Vec<Rlimit>,
-    /// The file of the sandbox that its standard input is.
+    /// The sandbox file that is its standard input.
     #[prost(string, optional, tag = "20")]
     pub stdin: Option<String>,
     /// Its standard error is the same stream as its standard output.
     #[prost(bool, tag = "21")]
     pub stderr_to_stdout: bool,
-    /// What its process does before it executes the program.
+    /// The steps that its process performs before it executes the program.
     #[prost(message, optional, boxed, tag = "22")]
     pub startup: Option<Box<Startup>>,
     /// If not empty, the arguments of the agent's own program, which runs in front of the task's.
@@ -59,28 +60,28 @@ pub struct Confinement {
     /// It gets a private `/tmp` where the agent can mount one.
     #[prost(bool, tag = "24")]
     pub prefers_private_tmp: bool,
-    /// Folders and files at other places.
+    /// The directories and files to mount.
     #[prost(message, repeated, tag = "7")]
     pub volumes: Vec<Volume>,
-    /// It wants the machine's IPC objects.
+    /// Whether it shares the host's IPC namespace.
     #[prost(bool, tag = "8")]
     pub host_ipc: bool,
-    /// It wants a `/dev/shm` of its own: its size in bytes, 0 for the kernel's default.
+    /// The size in bytes of a private `/dev/shm`, if it requests one; 0 for the kernel's default.
     #[prost(uint64, optional, tag = "9")]
     pub shm_bytes: Option<u64>,
     /// Bytes of disk it was granted; none: not counted.
     #[prost(uint64, optional, tag = "10")]
     pub disk_limit_bytes: Option<u64>,
-    /// It wants a terminal.
+    /// Its terminal, if it requests one.
     #[prost(message, optional, tag = "11")]
     pub terminal: Option<Terminal>,
-    /// It wants to be among the processes of its executor's other tasks.
+    /// Whether it shares a PID namespace with its executor's other tasks.
     #[prost(bool, tag = "12")]
     pub share_pids: bool,
-    /// Capabilities that it has beside those of others; [`Self::UNLIMITED`]: all that it may gain.
+    /// Capabilities added to the default set; [`Self::UNLIMITED`]: all that it may gain.
     #[prost(uint64, tag = "13")]
     pub added_capabilities: u64,
-    /// Capabilities that it does without.
+    /// Capabilities removed from the default set.
     #[prost(uint64, tag = "14")]
     pub dropped_capabilities: u64,
     /// It shares the host's PID namespace.
@@ -103,10 +104,10 @@ pub struct Confinement {
 /// The size of a terminal in characters; 0 for unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Terminal {
-    /// Lines.
+    /// The number of lines.
     #[prost(uint32, tag = "1")]
     pub rows: u32,
-    /// Characters of a line.
+    /// The number of characters in a line.
     #[prost(uint32, tag = "2")]
     pub columns: u32,
 }
@@ -114,10 +115,10 @@ pub struct Terminal {
 /// One POSIX limit.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Rlimit {
-    /// Mesos' number of it (`RLimitInfo.RLimit.Type`).
+    /// Mesos' number for the limit (`RLimitInfo.RLimit.Type`).
     #[prost(int32, tag = "1")]
     pub kind: i32,
-    /// What holds at first; [`Confinement::UNLIMITED`] for none.
+    /// The initial limit; [`Confinement::UNLIMITED`] for none.
     #[prost(uint64, tag = "2")]
     pub soft: u64,
     /// How far the task may raise it.
@@ -125,10 +126,10 @@ pub struct Rlimit {
     pub hard: u64,
 }
 
-/// A folder or file that the task finds at another place.
+/// A directory or file that is mounted into the container.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Volume {
-    /// Where the task finds it: relative to the sandbox, or absolute.
+    /// The mount point: relative to the sandbox, or absolute.
     #[prost(string, tag = "1")]
     pub container_path: String,
     /// It cannot be changed through this volume.
@@ -137,28 +138,28 @@ pub struct Volume {
     /// If it is empty, it receives the image's files at its mount point.
     #[prost(bool, tag = "10")]
     pub populate: bool,
-    /// Where it comes from.
+    /// The volume's source.
     #[prost(oneof = "Source", tags = "3, 4, 5, 6, 7, 8, 9, 11, 12")]
     pub source: Option<Source>,
 }
 
-/// Where a volume comes from.
+/// The source of a volume.
 #[derive(Clone, PartialEq, Eq, prost::Oneof)]
 pub enum Source {
-    /// An absolute path of the agent's machine.
+    /// An absolute path on the host.
     #[prost(string, tag = "3")]
     Host(String),
-    /// A path relative to the sandbox; made when missing.
+    /// A path relative to the sandbox; created if it is missing.
     #[prost(string, tag = "4")]
     Sandbox(String),
-    /// A path relative to the executor's sandbox, which the tasks of a group share; made when
-    /// missing.
+    /// A path relative to the executor's sandbox, which the tasks of a group share; created if it
+    /// is missing.
     #[prost(string, tag = "5")]
     Parent(String),
-    /// An absolute path of a persistent volume of this agent's.
+    /// The absolute path of one of this agent's persistent volumes.
     #[prost(string, tag = "6")]
     Persistent(String),
-    /// What a file in memory holds.
+    /// The contents of an in-memory file.
     #[prost(bytes, tag = "7")]
     Secret(Vec<u8>),
     /// The name of a volume that the agent keeps for the task's host user. The supervisor replaces
@@ -176,31 +177,31 @@ pub enum Source {
     Shared(SharedPart),
 }
 
-/// Where a task's container stands.
+/// Whether a task's container belongs to a task group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Standing {
-    /// By itself.
+    /// It is not in a group.
     Alone,
-    /// In a group of the default executor, among others.
+    /// It is in a group of the default executor.
     Nested,
 }
 
 impl Confinement {
-    /// Stands for no limit.
+    /// The value for no limit.
     pub const UNLIMITED: u64 = u64::MAX;
 
-    /// Reads what a task asks for.
+    /// Reads a task's container settings.
     ///
     /// # Errors
-    /// A clause that goes after "task x asks for".
+    /// A clause that follows "task x asks for".
     pub fn of(info: &mesos::TaskInfo) -> Result<Self, ConfinementError> {
         Self::read(info, Standing::Alone)
     }
 
-    /// Reads what a task in a group of the default executor asks for.
+    /// Reads the container settings of a task in a group of the default executor.
     ///
     /// # Errors
-    /// A clause that goes after "task x asks for".
+    /// A clause that follows "task x asks for".
     pub fn of_nested(info: &mesos::TaskInfo) -> Result<Self, ConfinementError> {
         Self::read(info, Standing::Nested)
     }
@@ -220,7 +221,7 @@ impl Confinement {
         Ok(confinement)
     }
 
-    /// Each wish that needs an isolator, in words, and which.
+    /// Each requested feature that needs an isolator, as a description and the isolator.
     pub(crate) fn wishes(&self) -> Vec<(&'static str, Isolator)> {
         let mut wishes = Vec::new();
         if self
@@ -300,8 +301,8 @@ impl Confinement {
         Ok(())
     }
 
-    /// What a task's sandbox may hold; `None` where it asked for no disk. Disk that holds a
-    /// persistent volume is not the sandbox's, and neither is a PATH or MOUNT disk.
+    /// The disk limit of a task's sandbox; `None` if it requested no disk. Persistent volumes and
+    /// PATH or MOUNT disks do not count towards it.
     pub(crate) fn disk_limit(info: &mesos::TaskInfo) -> Option<u64> {
         let disks = info.resources.iter().filter(|r| {
             let persistent = r
@@ -314,7 +315,7 @@ impl Confinement {
         (mib > 0.0).then(|| scaled(mib, MIB))
     }
 
-    /// The task's limit of memory in bytes, where it names one.
+    /// The task's memory limit in bytes, if it sets one.
     pub(crate) fn memory_limit_bytes(info: &mesos::TaskInfo) -> Option<u64> {
         Some(scaled(info.limits.get("mem")?.value, MIB))
     }
@@ -385,8 +386,8 @@ impl Confinement {
         Ok(())
     }
 
-    /// A persistent volume that is mounted: one that the task cannot change, or any under an image,
-    /// where the link that others find leads nowhere.
+    /// Adds a persistent volume that must be mounted: a read-only one, or any under an image, where
+    /// the usual symlink would dangle.
     pub(super) fn add_persistent(
         &mut self,
         container_path: &str,
@@ -468,7 +469,7 @@ impl Confinement {
 
 const MIB: f64 = 1_048_576.0;
 
-/// A checked, non-negative amount in smaller units.
+/// Converts a validated, non-negative amount to smaller units.
 fn scaled(amount: f64, by: f64) -> u64 {
     let value = amount * by;
     if value >= 9e18 {
@@ -565,13 +566,14 @@ fn source(
     }
 }
 
-/// Whether a path cannot leave where it starts: relative, and without `..`.
+/// Whether a path stays within its base directory: relative, and without `..`.
 pub(crate) fn is_inside(path: &str) -> bool {
     let plain = |part| matches!(part, std::path::Component::Normal(_));
     !path.is_empty() && !path.contains('\0') && std::path::Path::new(path).components().all(plain)
 }
 
-/// A name without a folder: nothing above or below the sandbox is read.
+/// Validates the stdin file name. It must have no directory part, so that only the top of the
+/// sandbox is read.
 fn input(name: &str) -> Result<String, ConfinementError> {
     if is_inside(name) && !name.contains('/') {
         return Ok(name.to_owned());

@@ -38,7 +38,7 @@ pub enum Departure {
     Unauthenticated(String),
 }
 
-/// Since when each condition holds.
+/// The time since which each departure condition has held.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
     idle_since: Option<Timestamp>,
@@ -124,7 +124,7 @@ impl Core {
         self.settings.exit.is_ephemeral || self.watch.departure.is_some()
     }
 
-    /// How long a stopping agent waits for [`Self::awaits_frameworks`].
+    /// How long a stopping agent waits while [`Self::awaits_frameworks`] is true.
     pub(super) fn last_wait(&self) -> Duration {
         if self.lets_output_be_collected() {
             COLLECTING_MAX
@@ -133,8 +133,8 @@ impl Core {
         }
     }
 
-    /// Whether a stopping agent still has something for frameworks. They acknowledge a terminal
-    /// update once they have the task's output.
+    /// Whether a stopping agent still has updates or output for frameworks. They acknowledge a
+    /// terminal update once they have the task's output.
     pub(super) fn awaits_frameworks(&self) -> bool {
         let mut tasks = self.framework_tasks();
         if self.lets_output_be_collected() {

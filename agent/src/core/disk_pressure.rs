@@ -4,7 +4,7 @@ use allotment_proto::allot::HostReport;
 
 /// The default minimum of free space, unless that is more than `SMALL_DISK_SHARE` of the disk.
 const BYTES_MIN: u64 = 64 << 20;
-/// The same for inodes.
+/// The default minimum of free inodes, with the same exception.
 const INODES_MIN: u64 = 1000;
 /// One fiftieth.
 const SMALL_DISK_SHARE: u64 = 50;

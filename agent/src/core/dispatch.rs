@@ -1,5 +1,5 @@
-//! Where each input goes: one `match` for each kind of it, what the edge brings, what the master
-//! says, what executors call and what is ordered of nested containers.
+//! Routes each input, with one `match` for each source: the edge, the master, executor calls, and
+//! commands for nested containers.
 
 use allotment_proto::allot;
 use allotment_proto::executor::{self, call};
@@ -10,7 +10,7 @@ use super::standalone::names_standalone;
 use super::{CallRefusal, ContainerId, Core, Effect, Input, NestedId, NestedOrder, Step};
 
 impl Core {
-    /// Takes in one fact.
+    /// Handles one input.
     pub fn step(&mut self, now: Timestamp, input: Input) -> Step {
         let mut step = Step::none();
         match input {
@@ -107,7 +107,8 @@ impl Core {
             Some(Message::UsageRecorded(recorded)) => self.metering.on_recorded(recorded),
             // The edge applies the endpoint table.
             Some(Message::Network(_)) => {}
-            // A newer master; what it cannot do without, it negotiates at registration.
+            // A message from a newer master. Features that a master requires are negotiated at
+            // registration.
             None => {}
         }
     }
@@ -124,7 +125,7 @@ impl Core {
             Err(refusal) => return answer_executor(number, Err(refusal), step),
         };
         let answer = match call.r#type() {
-            // The stream begins with its answer.
+            // The event stream starts with the response.
             call::Type::Subscribe => {
                 answer_executor(number, Ok(()), step);
                 return self.on_subscribe(
@@ -170,7 +171,7 @@ impl Core {
     }
 }
 
-/// A part of a call that must be there.
+/// Unwraps a required field of a call.
 fn part<T>(part: Option<T>, otherwise: &str) -> Result<T, CallRefusal> {
     part.ok_or_else(|| CallRefusal::Invalid(otherwise.to_owned()))
 }

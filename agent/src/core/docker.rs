@@ -18,10 +18,10 @@ const WARNINGS_MAX: usize = 20;
 /// A file system in memory.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Tmpfs {
-    /// Where.
+    /// The mount point.
     #[prost(string, tag = "1")]
     pub path: String,
-    /// As `mount` takes them.
+    /// The options, as `mount` takes them.
     #[prost(string, tag = "2")]
     pub options: String,
 }

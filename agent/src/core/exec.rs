@@ -1,4 +1,4 @@
-//! One more program in the container of a task that runs: for checks, and for people who look.
+//! An additional program in the container of a running task, for checks and interactive sessions.
 
 use allotment_proto::convert::resources_to_wire;
 use allotment_proto::mesos;
@@ -15,114 +15,114 @@ use super::{Core, Key};
 /// The most arguments and variables of one program.
 const ARGUMENTS_MAX: usize = 100_000;
 
-/// A program to run in a container that is there already.
+/// A program to run in an existing container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Command {
-    /// Without a slash it is looked for along the task's `PATH`.
+    /// The program. A name without a slash is searched for in the task's `PATH`.
     pub program: String,
     /// Its arguments, `argv[0]` first.
     pub argv: Vec<String>,
-    /// Beside the task's own variables, over which these win.
+    /// Variables that are added to the task's own and override them.
     pub environment: Vec<(String, String)>,
-    /// Who it must run as, where somebody minds.
+    /// The user that it must run as, if one is specified.
     pub user: Option<String>,
 }
 
 /// A task with a terminal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attachable {
-    /// Of which framework.
+    /// The task's framework.
     pub framework: FrameworkId,
-    /// Which.
+    /// The task's id.
     pub task: TaskId,
-    /// Where it runs.
+    /// The task's container.
     pub container: ContainerId,
 }
 
-/// Why no program can be run beside a task.
+/// Why a program cannot be run in a container.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoEntry {
-    /// Nothing is known of it.
+    /// The task or container is unknown.
     #[error("{what} is not running on this agent: it never ran here, or it has exited")]
     Unknown {
         /// The task or container.
         what: String,
     },
-    /// It does not run at this moment.
+    /// The task is not running at the moment.
     #[error("task {task} is {state} and not running; check it with `allot task show`")]
     NotRunning {
-        /// Which.
+        /// The task's id.
         task: TaskId,
         /// Its state.
         state: &'static str,
     },
-    /// Nobody can type there.
+    /// The task has no terminal to attach to.
     #[error(
         "task {task} has no terminal: its TaskInfo.container.tty_info is not set; `allot task exec \
          -it` starts a program that has one"
     )]
     NoTerminal {
-        /// Which.
+        /// The task's id.
         task: TaskId,
     },
-    /// Its user is the only one that its container has.
+    /// The requested user differs from the task's, the only one that its container has.
     #[error(
         "task {task} runs as {own:?}, and so does everything in its container, not as {asked:?}"
     )]
     OtherUser {
-        /// Which.
+        /// The task's id.
         task: TaskId,
-        /// Whom it runs as.
+        /// The user that the task runs as.
         own: String,
-        /// Who was asked for.
+        /// The requested user.
         asked: String,
     },
     /// An executor's container cannot be entered.
     #[error("cannot enter the container of executor {executor}: {why}")]
     NoExecutor {
-        /// Which.
+        /// The executor's id.
         executor: ExecutorId,
-        /// A clause.
+        /// The reason, as a clause.
         why: String,
     },
-    /// It must be ended first.
+    /// The container must be killed first.
     #[error("container {name} is still running; kill it first")]
     StillRuns {
-        /// What its client calls it.
+        /// The name that its client gave it.
         name: String,
     },
-    /// No more fit into it.
+    /// The container has reached its limit of nested containers.
     #[error(
         "{n_live} nested containers are already running in container {container}; the limit is \
          {running_max}, with a nesting depth of {depth_max}: kill some, or launch a task group"
     )]
     Crowded {
-        /// Which.
+        /// The parent container.
         container: ContainerId,
-        /// How many run there.
+        /// The number of nested containers that run in it.
         n_live: usize,
-        /// How many may.
+        /// The limit on running nested containers.
         running_max: usize,
-        /// How deep they may lie.
+        /// The maximum nesting depth.
         depth_max: usize,
     },
-    /// Sandboxes lie below the agent's id, and a stopping agent starts nothing.
+    /// The agent has no id, which sandbox paths need, or it is stopping and starts nothing.
     #[error("the agent has never registered with a master, or is stopping; try again later")]
     Unavailable,
     /// A standalone container cannot be launched.
     #[error("cannot launch container {name}: {why}")]
     NotLaunched {
-        /// What its client calls it.
+        /// The name that its client gave it.
         name: String,
-        /// A clause.
+        /// The reason, as a clause.
         why: String,
     },
-    /// It cannot be laid out any more.
+    /// The task's launch can no longer be planned.
     #[error("cannot enter the container of task {task}: {why}")]
     Unplannable {
-        /// Which.
+        /// The task's id.
         task: TaskId,
-        /// A clause.
+        /// The reason, as a clause.
         why: String,
     },
 }
@@ -150,10 +150,10 @@ pub enum ExecCommandError {
 }
 
 impl Command {
-    /// Reads a command of Mesos'.
+    /// Converts a Mesos command.
     ///
     /// # Errors
-    /// What is wrong with it, as a clause with the command as its subject.
+    /// The problem, as a clause with the command as its subject.
     pub fn of(info: &mesos::CommandInfo) -> Result<Self, ExecCommandError> {
         let (program, argv) = launch::program(info)?;
         if !info.wrapper.is_empty() {
@@ -180,7 +180,7 @@ impl Command {
 }
 
 impl Core {
-    /// What it takes to run `command` in the container of a task.
+    /// Plans the launch of `command` in the container of a task.
     ///
     /// # Errors
     /// [`NoEntry`].
@@ -193,7 +193,7 @@ impl Core {
         self.enter(&(framework.clone(), task.clone()), command)
     }
 
-    /// The same for a container.
+    /// Plans the launch of `command` in a container.
     ///
     /// # Errors
     /// [`NoEntry`].
@@ -215,7 +215,7 @@ impl Core {
         self.enter(key, command)
     }
 
-    /// The same for a custom executor, whose program has a container of its own.
+    /// Plans the launch of `command` in a custom executor's own container.
     fn enter_executor(&self, key: &ExecutorKey, command: Command) -> Result<Launch, NoEntry> {
         let unknown = || NoEntry::Unknown {
             what: format!("executor {} of framework {}", key.1, key.0),
@@ -246,7 +246,7 @@ impl Core {
             &self.free.plus(&custom.held.unshared()),
         );
         let mut launch = planned.map_err(|refusal| unplannable(refusal.message))?;
-        // Whoever speaks for the executor is its program alone.
+        // Only the executor's own program may authenticate as the executor.
         let token = "MESOS_EXECUTOR_AUTHENTICATION_TOKEN";
         launch.environment.retain(|(name, _)| name != token);
         if let Some(asked) = &command.user
@@ -273,7 +273,7 @@ impl Core {
         self.attachable(&(framework.clone(), task.clone()))
     }
 
-    /// The same for the container of these ids, the nearest first.
+    /// The task with a terminal in the container with these ids, innermost first.
     ///
     /// # Errors
     /// [`NoEntry`].
@@ -362,7 +362,7 @@ impl Core {
         Ok(launch)
     }
 
-    /// The same container with another program.
+    /// Replaces the program of a launch.
     fn with_command(&self, mut launch: Launch, command: Command) -> Launch {
         let directory = self.directory(&launch);
         if let Some(image) = &mut launch.image {

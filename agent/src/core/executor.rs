@@ -1,8 +1,8 @@
-//! The life of one executor: a custom one, which is a program of the framework's in a container,
-//! or a default one, which the agent plays itself (`groups`).
+//! The lifecycle of one executor: a custom one, which is a framework's program in a container, or a
+//! default one, which is built into the agent (`groups`).
 //!
-//! An executor holds its own resources from its first task until it is gone. What its tasks hold
-//! comes on top, and the container of a custom one grows and shrinks with it.
+//! An executor holds its own resources from its first task until it exits. Its tasks' resources are
+//! added to those, and a custom executor's container is resized accordingly.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
@@ -21,28 +21,29 @@ use super::sandbox::ContainerId;
 use super::task::Verdict;
 use super::{Outcome, Settings};
 
-/// How many ended tasks an executor is remembered to have had: it may repeat their last updates.
+/// How many terminated tasks are remembered for an executor, which may resend their last updates.
 const PAST_MAX: usize = 1000;
 
 /// An executor's framework and id.
 pub(super) type ExecutorKey = (FrameworkId, ExecutorId);
 
-/// How custom executors are dealt with.
+/// The settings for custom executors.
 #[derive(Clone)]
 pub struct ExecutorSettings {
     /// From the start of its container to its first SUBSCRIBE (Mesos: 1 min).
     pub registration_timeout: Duration,
-    /// From the start of another agent to its SUBSCRIBE (Mesos: 2 s).
+    /// From the restart of the agent to its SUBSCRIBE (Mesos: 2 s).
     pub reregistration_timeout: Duration,
-    /// From SHUTDOWN to the end of its container, where it sets none (Mesos: 5 s).
+    /// From SHUTDOWN until its container is killed, unless it sets its own grace period (Mesos: 5
+    /// s).
     pub shutdown_grace: Duration,
-    /// How long it may be without a stream before it is ended, and how long it is told to wait for
-    /// an agent (Mesos: 15 min).
+    /// How long it may be disconnected before it is killed, and how long it is instructed to wait
+    /// for an agent (Mesos: 15 min).
     pub recovery_timeout: Duration,
     /// A call needs the executor's token, or must come from its container. Otherwise only calls
     /// with a wrong token are rejected.
     pub authenticate: bool,
-    /// Tokens are made of it; no two agents have the same.
+    /// The key from which tokens are derived. It is unique to each agent.
     pub secret: [u8; 32],
 }
 
@@ -80,8 +81,8 @@ impl Settings {
         })
     }
 
-    /// What the executor in this container proves itself with. Neither a neighbour nor the
-    /// executor itself can tell another's from it.
+    /// The authentication token of the executor in this container. No other executor's token can be
+    /// derived from it.
     pub(super) fn executor_token(&self, container: &ContainerId) -> String {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &self.executors.secret);
         let tag = hmac::sign(&key, container.as_str().as_bytes());
@@ -104,22 +105,22 @@ pub(super) struct Executor {
     pub(super) framework: FrameworkId,
     pub(super) id: ExecutorId,
     pub(super) info: mesos::ExecutorInfo,
-    /// Of a default one, a name in paths.
+    /// For a default executor, this is only a name in paths.
     pub(super) container: ContainerId,
-    /// Its own, without its tasks'.
+    /// Its own resources, excluding its tasks'.
     pub(super) resources: Resources,
-    /// Those that are live.
+    /// Its live tasks.
     pub(super) tasks: BTreeSet<TaskId>,
-    /// Given to its next group.
+    /// The counter from which its task groups are numbered.
     pub(super) next_group: u64,
     pub(super) kind: Kind,
 }
 
 #[derive(Debug)]
 pub(super) enum Kind {
-    /// Played by the agent.
+    /// Built into the agent.
     Default,
-    /// A program.
+    /// A framework's program.
     Custom(Box<Custom>),
 }
 
@@ -135,7 +136,7 @@ pub(super) struct Custom {
     pub(super) token: String,
     /// It subscribed with its token, so calls without one are not its own.
     pub(super) sends_token: bool,
-    /// Its container's first process, once this run of the agent has heard of it.
+    /// The PID of its container's init, once this run of the agent has learned it.
     pub(super) init: Option<i32>,
     /// Its container's own address.
     pub(super) address: Option<IpAddr>,
@@ -144,41 +145,42 @@ pub(super) struct Custom {
     pub(super) stream: Option<u64>,
     /// It subscribed at least once.
     pub(super) subscribed: bool,
-    /// When it must have subscribed, again or for the first time.
+    /// The deadline for subscribing or resubscribing.
     pub(super) due_at: Option<Timestamp>,
-    /// Tasks that it was not told of yet, in their order.
+    /// The tasks that have not been sent to it yet, in order.
     pub(super) queue: VecDeque<TaskId>,
-    /// Tasks that it had.
+    /// Its recently terminated tasks.
     pub(super) past: VecDeque<TaskId>,
-    /// An earlier run of the agent began it: it may have had tasks that this one never heard of.
+    /// An earlier run of the agent started it, so it may have had tasks that this run does not
+    /// know.
     pub(super) recovered: bool,
-    /// Set when this run of the agent did not hear of its container yet.
+    /// Set until this run of the agent has received an event about its container.
     pub(super) recovering: bool,
     pub(super) of_earlier_boot: bool,
-    /// What its tasks are told in the end, where it is not simply its end.
+    /// The reason reported for its tasks when it terminates, if the agent is killing it.
     pub(super) fate: Option<Fate>,
-    /// What its container holds.
+    /// The resources of its container.
     pub(super) held: Resources,
     pub(super) changed: bool,
-    /// Where the core's index of deadlines holds it.
+    /// Its key in the core's index of deadlines.
     pub(super) noted_deadline: Option<Timestamp>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// Its container is being made.
+    /// Its container is being created.
     Starting,
     Running {
         pid: i32,
     },
-    /// It is to exit.
+    /// It has been asked to exit.
     ShuttingDown {
-        /// When its container is destroyed; `None` once that is ordered.
+        /// When its container will be destroyed; `None` once that has been requested.
         destroy_at: Option<Timestamp>,
     },
 }
 
-/// Why an executor is ended.
+/// Why an executor is being killed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Fate {
     pub(super) reason: Reason,
@@ -201,7 +203,7 @@ impl Executor {
         }
     }
 
-    /// A task of it is over.
+    /// Records that one of its tasks has terminated.
     pub(super) fn on_task_over(&mut self, task: &TaskId) {
         self.tasks.remove(task);
         if let Kind::Custom(custom) = &mut self.kind {
@@ -213,7 +215,7 @@ impl Executor {
         }
     }
 
-    /// Everything about it that does not change.
+    /// The checkpoint record of its immutable state.
     pub(super) fn checkpoint(&self) -> allot::ExecutorCheckpoint {
         allot::ExecutorCheckpoint {
             framework_id: (&self.framework).into(),
@@ -227,7 +229,7 @@ impl Executor {
         }
     }
 
-    /// Where a custom one stands.
+    /// The checkpoint record of a custom executor's current phase.
     pub(super) fn progress(&self) -> Option<allot::ExecutorProgress> {
         let Kind::Custom(custom) = &self.kind else {
             return None;
@@ -250,7 +252,7 @@ impl Executor {
         })
     }
 
-    /// An executor of an earlier run, as it stood when that ended.
+    /// Restores an executor from an earlier run's checkpoint.
     pub(super) fn recovered(
         saved: SavedExecutor,
         framework: FrameworkId,
@@ -339,8 +341,10 @@ impl Custom {
         }
     }
 
-    /// What its end means for a task that it did not end itself; `gone` is the state that tells
-    /// of loss. Mesos: TASK_FAILED, unless the machine or the agent took it.
+    /// The terminal status of a task that was still live when the executor exited. `gone` is the
+    /// state for a lost task.
+    ///
+    /// As in Mesos, this is TASK_FAILED unless the machine or the agent caused the exit.
     pub(super) fn verdict(&self, outcome: Outcome, gone: TaskState) -> Verdict {
         let outcome = if self.of_earlier_boot && outcome.may_be_shutdown() {
             Outcome::Restarted {
@@ -374,7 +378,7 @@ impl Custom {
     }
 }
 
-/// An event of this type with nothing in it yet.
+/// An empty event of this type.
 pub(super) fn event_of(kind: executor::event::Type) -> executor::Event {
     executor::Event {
         r#type: Some(kind.into()),

@@ -1,9 +1,13 @@
-//! Custom executors: begun with their first task, told of tasks, heard, and ended.
+//! Custom executors: starting them with their first task, sending them tasks, handling their calls,
+//! and shutting them down.
 //!
-//! The rules are Mesos' (`slave.cpp`): an executor that does not subscribe in time is ended, one
-//! that ends takes its tasks with it (TASK_FAILED, REASON_EXECUTOR_TERMINATED), updates are
-//! acknowledged to it once they are written down, and one that a restarted agent finds again
-//! brings along what it has not heard an acknowledgement of.
+//! The rules are Mesos' (`slave.cpp`):
+//!
+//! - An executor that does not subscribe in time is killed.
+//! - When an executor exits, its tasks fail (TASK_FAILED, REASON_EXECUTOR_TERMINATED).
+//! - Updates are acknowledged to the executor once they are checkpointed.
+//! - An executor that resubscribes to a restarted agent includes everything that is still
+//!   unacknowledged.
 
 mod authentication;
 mod calls;
@@ -30,24 +34,24 @@ use super::{Core, Effect, Record, Step};
 /// The largest message between an executor and its framework, in bytes.
 const MESSAGE_DATA_MAX: usize = 4 << 20;
 
-/// Why a call of an executor was refused; nothing came of it.
+/// Why an executor's call was rejected. The call had no effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallRefusal {
-    /// It does not prove that it is that executor.
+    /// The caller did not authenticate as that executor.
     #[error("{0}")]
     Unauthorized(String),
-    /// It makes no sense.
+    /// The call is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// It is not subscribed, or must not say this now.
+    /// The executor is not subscribed, or may not make this call now.
     #[error("{0}")]
     Forbidden(String),
-    /// More waits than is kept; it may say it again later.
+    /// The queue is full. The executor may retry later.
     #[error("{0}")]
     TooMany(String),
 }
 
-/// Where tasks come from.
+/// The agent and framework on whose behalf tasks are launched.
 #[derive(Debug)]
 pub(super) struct Launcher<'a> {
     pub(super) agent: AgentId,
@@ -60,7 +64,7 @@ pub(super) struct Launcher<'a> {
 }
 
 impl Core {
-    /// Gives tasks to a custom executor, which is begun where it is not there.
+    /// Assigns tasks to a custom executor, starting it if it is not running.
     pub(super) fn launch_in_executor(
         &mut self,
         now: Timestamp,
@@ -139,7 +143,7 @@ impl Core {
         self.deliver(now, &key, step);
     }
 
-    /// True when it is begun now.
+    /// Finds or starts an executor. Returns true if it was started now.
     fn find_or_begin(
         &mut self,
         from: &Launcher<'_>,
@@ -192,7 +196,7 @@ impl Core {
         Ok(true)
     }
 
-    /// Enters an executor in the books.
+    /// Adds an executor to the agent's state and checkpoints it.
     pub(super) fn begin_executor(
         &mut self,
         from: &Launcher<'_>,
@@ -220,7 +224,7 @@ impl Core {
         self.use_framework(&key.0);
     }
 
-    /// Its container is to hold what it and its tasks do.
+    /// Resizes an executor's container to the resources of the executor and its tasks.
     pub(super) fn resize(&mut self, key: &ExecutorKey, step: &mut Step) {
         let Some(executor) = self.executors.get_mut(key) else {
             return;
@@ -246,7 +250,7 @@ impl Core {
         }
     }
 
-    /// Tells an executor of the tasks that wait for it.
+    /// Sends an executor its queued tasks.
     fn deliver(&mut self, now: Timestamp, key: &ExecutorKey, step: &mut Step) {
         loop {
             let Some(custom) = self.executors.get_mut(key).and_then(Executor::custom) else {

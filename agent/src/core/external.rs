@@ -1,8 +1,8 @@
-//! External volumes: storage that a plugin brings to whichever machine a task runs on.
+//! External volumes: storage that a plugin attaches to whichever machine a task runs on.
 //!
 //! A task names them in its `ContainerInfo`, or as it did for Mesos' `dvdi` module, in its
-//! environment: `DVDI_VOLUME_NAME`, `_DRIVER`, `_OPTS` and `_CONTAINERPATH`, and further ones with a
-//! digit from 1 to 9 at the end. `DVDI_VOLUME_MODE=RO` is our addition.
+//! environment: `DVDI_VOLUME_NAME`, `_DRIVER`, `_OPTS` and `_CONTAINERPATH`, and further ones with
+//! a digit from 1 to 9 at the end. `DVDI_VOLUME_MODE=RO` is our addition.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub struct External {
     /// The volume's name.
     #[prost(string, tag = "2")]
     pub name: String,
-    /// For the plugin, should it have to make the volume.
+    /// The options for the plugin if it has to create the volume.
     #[prost(btree_map = "string, string", tag = "3")]
     pub options: BTreeMap<String, String>,
 }
@@ -44,7 +44,7 @@ pub enum ExternalVolumeError {
 }
 
 impl Launch {
-    /// Whether a plugin may have to be asked before it starts.
+    /// Whether the launch may need a volume plugin.
     pub(crate) fn has_external_volumes(&self) -> bool {
         let is_external = |volume: &Volume| matches!(volume.source, Some(Source::External(_)));
         any(&self.environment) || self.confinement.volumes.iter().any(is_external)
@@ -98,12 +98,12 @@ pub(super) fn source(
 
 const NAME: &str = "DVDI_VOLUME_NAME";
 
-/// Whether an environment may name any.
+/// Whether an environment may name an external volume.
 fn any(environment: &[(String, String)]) -> bool {
     environment.iter().any(|(name, _)| name.starts_with(NAME))
 }
 
-/// The volumes that an environment names, or what is wrong with one.
+/// The external volumes that an environment names, or an error for an invalid one.
 pub(crate) fn of(environment: &[(String, String)]) -> Result<Vec<Volume>, ExternalVolumeError> {
     let mut volumes = Vec::new();
     for digit in ["", "1", "2", "3", "4", "5", "6", "7", "8", "9"] {

@@ -1,5 +1,5 @@
-//! How long the sandboxes of ended tasks are kept: for `gc_delay`, and shorter the fuller the
-//! disk, as in Mesos.
+//! How long the sandboxes of terminated tasks are kept: for `gc_delay`, and less the fuller the
+//! disk is, as in Mesos.
 
 use std::time::Duration;
 
@@ -7,16 +7,17 @@ use allotment_types::{AgentId, Timestamp};
 
 use super::{Core, Effect, SandboxId, Settings, Step};
 
-/// However full the disk, a sandbox is kept this long after its task: whoever is told of the end
-/// comes for the output then, and Mesos' rule alone takes it away at once on a disk that is nearly
-/// full already. A disk that fills within ten minutes is not saved by what ended in them.
+/// The minimum time that a sandbox is kept after its task, however full the disk is.
+///
+/// Clients fetch the output right after the terminal update, and Mesos' rule alone would delete it
+/// immediately on a nearly full disk. Deleting the last ten minutes' sandboxes would not save a
+/// disk that fills that fast.
 const KEPT_AT_LEAST: Duration = Duration::from_secs(10 * 60);
 
-/// By how much earlier than `gc_delay` sandboxes go when so many thousandths of the disk are in
-/// use.
+/// How much earlier than `gc_delay` sandboxes are deleted at this disk usage, given in thousandths.
 ///
-/// Mesos: a sandbox is kept for `gc_delay * max(0, 1 - gc_disk_headroom - usage)`; here no less
-/// than [`KEPT_AT_LEAST`], when `gc_delay` is that long.
+/// In Mesos a sandbox is kept for `gc_delay * max(0, 1 - gc_disk_headroom - usage)`. Here it is
+/// kept for at least [`KEPT_AT_LEAST`], if `gc_delay` is that long.
 fn early(settings: &Settings, used_permille: u32) -> Duration {
     let taken = settings
         .gc_headroom_permille
@@ -27,7 +28,7 @@ fn early(settings: &Settings, used_permille: u32) -> Duration {
 }
 
 impl Core {
-    /// A sandbox of an earlier run lies in the work folder.
+    /// Schedules the deletion of an earlier run's sandbox that was found in the work directory.
     pub(super) fn on_sandbox_found(
         &mut self,
         sandbox: SandboxId,
@@ -40,12 +41,12 @@ impl Core {
         }
     }
 
-    /// The disk is this full.
+    /// Adjusts sandbox retention to the current disk usage.
     pub(super) fn on_disk_usage(&mut self, used_permille: u32) {
         self.collect_early = early(&self.settings, used_permille);
     }
 
-    /// When the next sandbox goes.
+    /// When the next sandbox is deleted.
     pub(super) fn next_collection(&self) -> Option<Timestamp> {
         let ((at, _), _) = self.collect_at.first_key_value()?;
         Some(*at - self.collect_early)

@@ -1,7 +1,7 @@
-//! Which of an agent's GPUs a task has.
+//! The assignment of an agent's GPUs to tasks.
 //!
-//! Resources count them alone; the task is told their numbers, as NVIDIA's libraries look for them. Those
-//! of others are what their descriptions say, which are written down anyway.
+//! Resources only count GPUs. A task gets their numbers in the variables that NVIDIA's libraries
+//! read. The GPUs of other tasks are read from their descriptions, which are checkpointed anyway.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use super::{Core, Launch, Owner};
 /// The GPUs that CUDA uses, by their position among the devices that a task can open.
 pub(crate) const CUDA_DEVICES: &str = "CUDA_VISIBLE_DEVICES";
 
-/// Where the numbers stand: the first is what other tasks are asked by.
+/// The variables that hold the GPU numbers. The first is read to find the GPUs of other tasks.
 pub(crate) const VARIABLES: [&str; 2] = [CUDA_DEVICES, "NVIDIA_VISIBLE_DEVICES"];
 
 /// The GPUs that a container can use.
@@ -26,7 +26,7 @@ pub(crate) enum Assigned {
 }
 
 impl Launch {
-    /// The GPUs that were assigned to it; `None` if it holds none, whatever its variables say.
+    /// The GPUs that were assigned to it; `None` if it holds none, regardless of its variables.
     pub(crate) fn gpus(&self) -> Option<Assigned> {
         if self.nested.is_some() || self.resources.scalar(&Name::GPUS).is_zero() {
             return None;
@@ -70,7 +70,7 @@ fn has(info: &mesos::TaskInfo) -> impl Iterator<Item = usize> + '_ {
 }
 
 impl Core {
-    /// Tells each task that asks for GPUs which it has: the lowest that no other task has.
+    /// Assigns each task that requests GPUs the lowest numbers that no other task has.
     pub(super) fn name_gpus<'a>(&self, tasks: impl Iterator<Item = &'a mut mesos::TaskInfo>) {
         let mut tasks = tasks.filter(|info| asked(info) > 0).peekable();
         if tasks.peek().is_none() {

@@ -1,10 +1,10 @@
-//! The default executor, which the agent plays itself: groups of tasks that start together and
-//! end together, as in Mesos' `default_executor.cpp`.
+//! The default executor, which is built into the agent: groups of tasks that start and terminate
+//! together, as in Mesos' `default_executor.cpp`.
 //!
-//! Each task of a group has a container of its own; its sandbox lies in the executor's, whose
-//! folders the tasks may share as volumes. TASK_RUNNING is told once all of them run. A task that
-//! ends in any other way than TASK_FINISHED takes the others of its group along. The executor is
-//! there as long as one of its tasks is.
+//! Each task of a group has its own container. Its sandbox is inside the executor's, whose
+//! directories the tasks may share as volumes. TASK_RUNNING is reported once all of them run. If a
+//! task terminates in any state other than TASK_FINISHED, the rest of its group is killed. The
+//! executor exists as long as one of its tasks does.
 
 use std::net::IpAddr;
 
@@ -79,8 +79,8 @@ impl Core {
         }
     }
 
-    /// Lays out everything before anything is begun; with the executor's resources when it is
-    /// not there yet.
+    /// Plans all launches before anything is started. Also returns the executor's resources if it
+    /// does not exist yet.
     fn plan_group(
         &mut self,
         from: &Launcher<'_>,
@@ -193,8 +193,8 @@ impl Core {
         )
     }
 
-    /// The persistent volumes of a default executor, that is there or asked for, with their places
-    /// in its sandbox.
+    /// The persistent volumes of an existing or requested default executor, with their paths in its
+    /// sandbox.
     fn volumes_of(
         &self,
         key: &ExecutorKey,
@@ -211,7 +211,7 @@ impl Core {
         })
     }
 
-    /// The group of a task, and the others in it that are live.
+    /// The executor of a task's group, and the group's other live tasks.
     fn mates(&self, key: &Key) -> Option<(ExecutorKey, Vec<Key>)> {
         let Host::Group {
             executor, group, ..
@@ -230,7 +230,8 @@ impl Core {
         Some((executor, mates))
     }
 
-    /// The program of a task in a group runs: once all do, their framework hears.
+    /// Handles the start of a task in a group. Once all its tasks run, they are reported to the
+    /// framework.
     pub(super) fn on_group_task_started(&mut self, now: Timestamp, key: &Key, step: &mut Step) {
         let Some((_, mut group)) = self.mates(key) else {
             return;
@@ -250,7 +251,7 @@ impl Core {
         }
     }
 
-    /// A task in a group is over, in this state.
+    /// Handles a task in a group that has reached this terminal state.
     pub(super) fn on_group_task_over(
         &mut self,
         now: Timestamp,
@@ -262,7 +263,7 @@ impl Core {
             return;
         };
         if state == TaskState::TaskFinished {
-            // The others may have waited for it alone.
+            // The other tasks may have been waiting only for this one.
             if let Some(mate) = mates.first() {
                 self.on_group_task_started(now, &mate.clone(), step);
             }
@@ -278,7 +279,7 @@ impl Core {
         }
     }
 
-    /// Its framework ends a default executor.
+    /// Kills all tasks of a default executor that its framework shuts down.
     pub(super) fn kill_all_groups(&mut self, now: Timestamp, key: &ExecutorKey, step: &mut Step) {
         let tasks = self.executors.get(key).map(|executor| &executor.tasks);
         let tasks = tasks.into_iter().flatten();
@@ -303,7 +304,7 @@ impl Core {
 }
 
 impl Launch {
-    /// Tells a task of the default executor its address, as Mesos does.
+    /// Sets the address variable for a task of the default executor, as Mesos does.
     pub(crate) fn set_container_ip(&mut self, address: Option<IpAddr>) {
         const NAME: &str = "MESOS_CONTAINER_IP";
         self.fill_in_address(address);
@@ -315,7 +316,7 @@ impl Launch {
     }
 }
 
-/// The executor's network, if it has one of its own: tasks that name none are in it together.
+/// The executor's own network, if it has one. Tasks that specify no network share it.
 fn shared_network(
     info: &mesos::ExecutorInfo,
     run: &GroupRun,

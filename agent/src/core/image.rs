@@ -1,4 +1,4 @@
-//! What a task says of its image and of the program in it, in Mesos' words or in Docker's.
+//! A task's image and the program in it, specified in Mesos' or Docker's format.
 
 use std::fmt;
 
@@ -38,23 +38,24 @@ impl fmt::Display for ImageName {
 /// The image that a container has as its root file system.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Image {
-    /// Which.
+    /// The image's name.
     pub name: ImageName,
-    /// Ask its registry again, though it is here.
+    /// Whether to pull it again even if it is cached.
     pub anew: bool,
-    /// A `config.json` of Docker with what may pull it; `None`: the agent's.
+    /// A Docker `config.json` with credentials for pulling it; `None`: the agent's.
     pub login: Option<Vec<u8>>,
-    /// Arguments for the image's own program, which runs then.
+    /// If set, the image's own program runs with these arguments.
     pub arguments: Option<Vec<String>>,
-    /// In the place of the image's entrypoint.
+    /// Overrides the image's entrypoint.
     pub entrypoint: Option<Vec<String>>,
-    /// Where the program starts; `None`: where the image says.
+    /// The working directory; `None`: the image's.
     pub working_dir: Option<String>,
-    /// Where neither says, it starts in the sandbox and not in `/`.
+    /// Whether the default working directory is the sandbox rather than `/`, if neither task nor
+    /// image sets one.
     pub in_sandbox: bool,
-    /// Who it runs as; `None`: whom the image names.
+    /// The user to run as; `None`: the image's.
     pub user: Option<String>,
-    /// In the place of the signal that the image names.
+    /// Overrides the image's stop signal.
     pub stop_signal: Option<i32>,
     /// Nothing but volumes and the sandbox can be changed.
     pub read_only: bool,
@@ -102,7 +103,7 @@ pub(super) enum ImageRequestError {
     CredentialsByReference,
 }
 
-/// What a container asks for beyond the machine's own files and network.
+/// A container's requested image, network and additional variables.
 #[derive(Debug, Default)]
 pub(super) struct Surroundings {
     pub(super) image: Option<Box<Image>>,
@@ -112,10 +113,10 @@ pub(super) struct Surroundings {
 }
 
 impl Surroundings {
-    /// Reads them.
+    /// Reads them from a task's container and command.
     ///
     /// # Errors
-    /// What cannot be had, to follow "asks for".
+    /// The unsupported request, as a clause that follows "asks for".
     pub(super) fn of(
         container: Option<&mesos::ContainerInfo>,
         command: &mesos::CommandInfo,
@@ -182,7 +183,7 @@ impl Surroundings {
     }
 }
 
-/// The name of the image, whether it is asked for again, and a login for it.
+/// The image's name, whether to pull it again, and its registry credentials.
 type Named<'a> = (&'a str, bool, Option<Vec<u8>>);
 
 fn named(container: &mesos::ContainerInfo) -> Result<Option<Named<'_>>, ImageRequestError> {

@@ -1,4 +1,4 @@
-//! What goes into the core and what comes out of it.
+//! The inputs and effects of the core.
 
 use std::net::IpAddr;
 use std::num::NonZeroU64;
@@ -20,27 +20,27 @@ use super::oversubscription::{CpuSample, Oversubscription};
 use super::sandbox::{ContainerId, SandboxId};
 use super::shared::SharedOrder;
 
-/// What stays the same while an agent runs.
+/// The settings of the core while an agent runs.
 #[derive(Debug, Clone)]
 pub struct Settings {
     /// The name of the machine in offers.
     pub hostname: String,
-    /// The host that others reach this agent by, and its port.
+    /// The host and port at which others reach this agent.
     pub address: (String, u16),
     /// The address of tasks on the host's network; `None` if none is known that others can reach.
     pub ip: Option<IpAddr>,
     /// Changes with every boot of the machine.
     pub boot_id: String,
-    /// Everything there is to offer; in a core that runs, with what was reserved and made volumes
-    /// at run time.
+    /// The total resources. In a running core, this includes reservations and volumes created at
+    /// run time.
     pub resources: Resources,
     /// Offer allocated but unused CPU as revocable; `None`: off.
     pub oversubscription: Option<Oversubscription>,
-    /// What frameworks choose by.
+    /// The attributes by which frameworks select agents.
     pub attributes: Vec<mesos::Attribute>,
-    /// Where it stands.
+    /// The agent's fault domain.
     pub domain: Option<FaultDomain>,
-    /// How many masters there are to try.
+    /// The number of configured masters.
     pub n_masters: usize,
     /// The first wait before connecting again.
     pub reconnect_min: Duration,
@@ -48,32 +48,32 @@ pub struct Settings {
     pub reconnect_max: Duration,
     /// The time between SIGTERM and SIGKILL for tasks without a kill policy.
     pub kill_grace: Duration,
-    /// How long sandboxes of ended tasks are kept at most.
+    /// The longest time that the sandboxes of terminated tasks are kept.
     pub gc_delay: Duration,
-    /// Thousandths of the disk that are to stay free (Mesos' `--gc_disk_headroom`).
+    /// The part of the disk to keep free, in thousandths (Mesos' `--gc_disk_headroom`).
     pub gc_headroom_permille: u32,
-    /// The absolute path of the work folder.
+    /// The absolute path of the work directory.
     pub work_dir: String,
     /// Environment variables that every task gets unless it sets them itself.
     pub environment: Vec<(String, String)>,
-    /// Tasks go on without their agent and are found again by the next one.
+    /// Whether tasks survive their agent and are recovered by the next one.
     pub tasks_outlive_agent: bool,
-    /// The bound of stdout and of stderr, for tasks that set none.
+    /// The default size limit of stdout and of stderr.
     pub log_bound: LogBound,
-    /// How custom executors are dealt with.
+    /// The settings for custom executors.
     pub executors: ExecutorSettings,
     /// When the agent leaves by itself.
     pub exit: ExitPolicy,
 }
 
 impl Settings {
-    /// Where this agent serves.
+    /// The URL at which this agent serves.
     pub fn url(&self) -> String {
         format!("http://{}:{}", self.address.0, self.address.1)
     }
 }
 
-/// A fact that reaches the agent.
+/// An input to the agent's core.
 #[derive(Debug)]
 #[expect(
     clippy::large_enum_variant,
@@ -82,37 +82,37 @@ impl Settings {
 pub enum Input {
     /// Time passed; sent at [`super::Core::next_deadline`].
     Tick,
-    /// The connection of this number stands.
+    /// The connection with this number is established.
     Connected {
-        /// Counts connections, as [`Effect::Connect`] gave it.
+        /// The connection's number, from [`Effect::Connect`].
         session: u64,
     },
-    /// The connection of this number broke or never stood.
+    /// The connection with this number broke or could not be established.
     Disconnected {
-        /// Which connection.
+        /// The connection's number.
         session: u64,
     },
-    /// The master said something.
+    /// A message from the master.
     Master {
-        /// On which connection.
+        /// The connection's number.
         session: u64,
-        /// What.
+        /// The message.
         message: allot::MasterMessage,
     },
-    /// The program of a task runs.
+    /// A container's program has started.
     Started {
-        /// In which container.
+        /// The container.
         container: ContainerId,
-        /// The container's first process.
+        /// The PID of the container's init.
         pid: i32,
-        /// Its own address; `None`: it has the machine's.
+        /// Its own address; `None`: it uses the host's.
         address: Option<IpAddr>,
     },
-    /// Something of a container is on its way, an image for example.
+    /// A container is still being prepared, for example while its image is pulled.
     Preparing {
-        /// Of which.
+        /// The container.
         container: ContainerId,
-        /// What is waited for, in words.
+        /// A description of the progress.
         message: String,
     },
     /// The image of a task with a lifecycle is on this machine.
@@ -122,55 +122,55 @@ pub enum Input {
         /// `NAME@sha256:…`.
         image_id: String,
     },
-    /// Nothing runs in a container any more.
+    /// A container has terminated.
     Ended {
-        /// Which.
+        /// The container.
         container: ContainerId,
-        /// How it came.
+        /// How it terminated.
         outcome: Outcome,
-        /// What the task left.
+        /// The files that the task left in its sandbox.
         sandbox: allot::SandboxSummary,
     },
-    /// A custom executor says something, or somebody who claims to be one. Answered by
+    /// A call from a custom executor, not yet authenticated. Answered by
     /// [`Effect::AnswerExecutor`].
     ExecutorCall {
-        /// Counts calls; of a SUBSCRIBE it names the stream of events from then on.
+        /// The call's number. For a SUBSCRIBE, it also identifies the resulting event stream.
         number: u64,
-        /// What it proves itself with.
+        /// The caller's authentication token.
         token: Option<String>,
         /// The container that owns the other end of its connection, if the edge has proven that.
         from: Option<ContainerId>,
-        /// What it says.
+        /// The call.
         call: Box<executor::Call>,
     },
-    /// A stream of events ended.
+    /// An executor's event stream was closed.
     ExecutorClosed {
-        /// Which.
+        /// The stream's number.
         number: u64,
     },
-    /// Somebody orders something of a nested container. Answered by [`Effect::AnswerNested`].
+    /// A command for a nested container. Answered by [`Effect::AnswerNested`].
     Nested {
-        /// Counts these orders.
+        /// The command's number.
         number: u64,
-        /// Which.
+        /// The nested container.
         id: NestedId,
-        /// What.
+        /// The command.
         order: NestedOrder,
     },
-    /// A probe was made.
+    /// A probe has finished.
     Probed {
-        /// Of the task in this container.
+        /// The container of the probed task.
         container: ContainerId,
-        /// Which of its checks.
+        /// The kind of check.
         which: Which,
-        /// What came of it.
+        /// The result.
         probed: Probed,
     },
     /// The files of a shared volume were replaced, or could not be.
     FilesReplaced {
         /// The run of the default executor.
         run: ContainerId,
-        /// For its framework.
+        /// The result for its framework.
         answer: allot::FilesReplaced,
     },
     /// The edge sampled the containers of [`super::Core::metered_containers`].
@@ -185,16 +185,16 @@ pub enum Input {
         /// One for each container that still runs.
         samples: Vec<CpuSample>,
     },
-    /// A sandbox of an earlier run lies in the work folder.
+    /// A sandbox of an earlier run was found in the work directory.
     SandboxFound {
-        /// Whose.
+        /// The sandbox.
         sandbox: SandboxId,
-        /// Under which agent id.
+        /// The agent id in its path.
         agent: AgentId,
         /// When it was last changed.
         modified: Timestamp,
     },
-    /// How full the disk of the work folder is.
+    /// The usage of the work directory's disk.
     DiskUsage {
         /// Thousandths that are in use.
         used_permille: u32,
@@ -209,63 +209,64 @@ pub enum Input {
         /// Its explanation.
         message: String,
     },
-    /// The operator ends this agent for good: its tasks end, and the master is told.
+    /// The operator stops this agent permanently: its tasks are killed, and it unregisters from the
+    /// master.
     Stop,
-    /// The process ends and another will go on in its place: its tasks run on.
+    /// The process exits and another will replace it. Its tasks keep running.
     Leave,
 }
 
-/// The kernel killed a process of a container for want of memory.
+/// The kernel's OOM killer killed a process of a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OutOfMemory {
-    /// The machine had none left, or a group that this agent itself is in. Otherwise the container
-    /// reached its own limit.
+    /// Whether the machine, or a cgroup that contains this agent, ran out of memory. Otherwise the
+    /// container reached its own limit.
     pub of_machine: bool,
     /// Its limit.
     pub limit_bytes: u64,
-    /// The most that it held, where known.
+    /// Its peak usage, if known.
     pub peak_bytes: Option<NonZeroU64>,
 }
 
-/// How a container came to its end.
+/// How a container terminated.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Outcome {
-    /// The main process ended.
+    /// The main process exited.
     Exited {
-        /// How, and what it used.
+        /// Its exit status and resource usage.
         exit: allot::TaskExit,
-        /// Set when the kernel killed a process of it for want of memory.
+        /// Set if the OOM killer killed one of its processes.
         memory: Option<OutOfMemory>,
-        /// It failed, and there is no space left where its sandbox lies.
+        /// Whether it failed and its sandbox's disk is full.
         disk_full: bool,
-        /// Set when it was ended because its sandbox held too much: the limit and what it held,
-        /// in bytes.
+        /// Set if it was killed for exceeding its disk limit: the limit and the usage, in bytes.
         disk: Option<(u64, u64)>,
     },
     /// It never ran.
     NotStarted {
         /// The step that failed.
         step: allot::LaunchStep,
-        /// One sentence.
+        /// The error message, one sentence.
         message: String,
     },
-    /// No process of it ever was, and none can come to be any more: it may be begun elsewhere.
+    /// No process of it ever existed or can still start, so it may be launched again in another
+    /// container.
     NeverBegun,
-    /// It was lost sight of and killed.
+    /// The agent lost track of it, and it was killed.
     Lost {
-        /// One sentence.
+        /// The explanation, one sentence.
         message: String,
     },
-    /// It ended with an earlier run of the agent or the machine.
+    /// It was killed with an earlier run of the agent or by a reboot.
     Restarted {
-        /// One sentence.
+        /// The explanation, one sentence.
         message: String,
     },
 }
 
 impl Outcome {
-    /// Whether a shutdown of the machine explains this end. It sends SIGTERM, SIGHUP and at last
-    /// SIGKILL to every process, and a shell reports those as 128 plus the signal.
+    /// Whether a shutdown of the machine explains this outcome. A shutdown sends SIGTERM, SIGHUP
+    /// and finally SIGKILL to every process, and a shell reports those as 128 plus the signal.
     pub(super) fn may_be_shutdown(&self) -> bool {
         let Self::Exited {
             exit, memory, disk, ..
@@ -279,16 +280,16 @@ impl Outcome {
     }
 }
 
-/// What must be written down before anybody hears of a step.
+/// A checkpoint record, which must be persisted before a step's effects become visible.
 pub type Record = allot::checkpoint_record::Record;
 
-/// Whether a record must outlast a loss of power too, not only the agent's end: what others are
-/// about to be told.
+/// Whether a record must survive a power loss, not only an exit of the agent. That applies to state
+/// which is about to be reported.
 ///
-/// A launch that nobody was told of yet is none of it. Should power fail, its task is missing when
-/// the agent registers, and its framework, which has heard nothing, asks. Of a task that was said
-/// to run nobody might ever ask: a master that was started anew meanwhile knows of it from us
-/// alone.
+/// It does not apply to a launch that has not been reported yet. After a power loss that task is
+/// missing from the registration, and its framework, which has received no update, reconciles it. A
+/// task that was reported as running might never be reconciled, and a master that restarted in the
+/// meantime knows of it only from this agent.
 pub fn outlasts_power(record: &Record) -> bool {
     match record {
         Record::Agent(_) => true,
@@ -306,18 +307,19 @@ pub fn outlasts_power(record: &Record) -> bool {
     }
 }
 
-/// Whether an effect tells somebody something that must still be true after a loss of power.
+/// Whether an effect reports something that must still be true after a power loss.
 ///
-/// The others act on this machine, and a loss of power undoes them: an edge may do them as soon
-/// as their records outlast the end of its process, before earlier effects that tell, in the
-/// order among themselves. What makes or destroys volumes is between the two: nothing may pass it.
+/// The other effects act on this machine, and a power loss undoes them. An edge may perform them as
+/// soon as their records would survive an exit of its process, ahead of earlier reporting effects,
+/// but in order among themselves. Creating or destroying a volume is a barrier: no effect may
+/// overtake it.
 pub fn tells(effect: &Effect) -> bool {
     match effect {
         Effect::Start(_)
         | Effect::Terminate(_)
         | Effect::Destroy(_)
         | Effect::Resize { .. }
-        // Executors end with the power, too.
+        // Executors do not survive a power loss either.
         | Effect::AnswerExecutor { .. }
         | Effect::ToExecutor { .. }
         | Effect::CloseExecutor { .. }
@@ -338,127 +340,127 @@ pub fn tells(effect: &Effect) -> bool {
     }
 }
 
-/// What the edge is to do.
+/// An action for the edge to perform.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
-    /// Connect to the master of this index.
+    /// Connect to the master with this index.
     Connect {
         /// The number of the new connection.
         session: u64,
-        /// Which of the configured masters.
+        /// The index among the configured masters.
         master: usize,
     },
     /// Drop a connection.
     Disconnect {
-        /// Which.
+        /// The connection's number.
         session: u64,
-        /// Why, for the log.
+        /// The reason, for the log.
         reason: String,
     },
     /// Send to the master.
     Send {
-        /// On which connection.
+        /// The connection's number.
         session: u64,
-        /// What.
+        /// The message.
         message: Box<allot::AgentMessage>,
     },
-    /// Make a sandbox, fetch files and start a container.
+    /// Create a sandbox, fetch files and start a container.
     Start(Box<Launch>),
-    /// SIGTERM to everything in a container.
+    /// Send SIGTERM to all processes in a container.
     Terminate(ContainerId),
-    /// SIGKILL to everything in a container, or stop preparing it.
+    /// Send SIGKILL to all processes in a container, or stop preparing it.
     Destroy(ContainerId),
-    /// How a container ended is written down: nobody else has to remember it.
+    /// A container's exit is persisted, so the containerizer can forget it.
     Release(ContainerId),
     /// No task with a lifecycle is left in this run of the default executor, so its network need
     /// not outlast its containers.
     ReleaseNetwork(ContainerId),
-    /// An executor's container is to hold this much from now on.
+    /// Change the resource limits of an executor's container.
     Resize {
-        /// Which.
+        /// The container.
         container: ContainerId,
-        /// What the executor and its tasks hold.
+        /// The resources of the executor and its tasks.
         resources: Resources,
-        /// Its limit of memory in bytes.
+        /// Its memory limit in bytes.
         memory_bytes: u64,
-        /// Bytes that its sandbox may hold; `None`: not counted.
+        /// The disk limit of its sandbox in bytes; `None`: not measured.
         disk_limit_bytes: Option<u64>,
     },
-    /// Tell a custom executor what came of its call.
+    /// Respond to a custom executor's call.
     AnswerExecutor {
-        /// Which call.
+        /// The call's number.
         number: u64,
-        /// Whether it was taken.
+        /// Whether the call was accepted.
         answer: Result<(), CallRefusal>,
     },
     /// Send to a custom executor.
     ToExecutor {
-        /// On which stream.
+        /// The stream's number.
         number: u64,
-        /// What.
+        /// The event.
         event: Box<executor::Event>,
     },
-    /// End a custom executor's stream, after what was sent on it.
+    /// Close a custom executor's stream after the events already sent on it.
     CloseExecutor {
-        /// Which.
+        /// The stream's number.
         number: u64,
     },
-    /// Tell whoever ordered something of a nested container what came of it.
+    /// Respond to a command for a nested container.
     AnswerNested {
-        /// Which order.
+        /// The command's number.
         number: u64,
-        /// What came of it.
+        /// The result.
         answer: Result<Done, NoEntry>,
     },
     /// Remove the sandbox of a nested container that never ran.
     RemoveNestedSandbox {
-        /// The sandbox of the topmost container above it, relative to the work folder.
+        /// The sandbox of its top-level ancestor, relative to the work directory.
         sandbox: String,
-        /// Where it is.
+        /// Its position below that ancestor.
         nesting: Nesting,
     },
-    /// Make a probe.
+    /// Run a probe.
     Probe {
-        /// Of the task in this container.
+        /// The container of the task to probe.
         container: ContainerId,
-        /// Which of its checks.
+        /// The kind of check.
         which: Which,
-        /// What to try.
+        /// The probe's action.
         probe: Probe,
-        /// For how long.
+        /// The probe's timeout.
         timeout: Duration,
     },
     /// Change or remove the shared volumes of a default executor.
     Shared {
         /// Its run.
         run: ContainerId,
-        /// What to do.
+        /// The operation.
         order: SharedOrder,
     },
     /// Delete a sandbox.
     Collect {
-        /// Under which agent id.
+        /// The agent id in its path.
         agent: AgentId,
-        /// Which.
+        /// The sandbox.
         sandbox: SandboxId,
     },
-    /// Make an empty folder for a volume. Whatever lies there was left by one that is gone.
+    /// Create an empty directory for a volume. Any files there were left by a destroyed volume.
     MakeVolume {
-        /// Relative to the work folder.
+        /// The directory, relative to the work directory.
         folder: String,
     },
-    /// Do away with a volume and what is in it.
+    /// Delete a volume and its contents.
     DestroyVolume {
-        /// Relative to the work folder.
+        /// The directory, relative to the work directory.
         folder: String,
     },
     /// A line for the log that an operator may want to act on.
     Warn(String),
-    /// Everything is ended and said: the agent may go.
+    /// The shutdown is complete, and the agent may exit.
     Stopped,
 }
 
-/// How many tasks ended how since the start, for metrics.
+/// Counters since the agent's start, including tasks by terminal state, for metrics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
     /// TASK_FINISHED.
@@ -467,7 +469,7 @@ pub struct Counts {
     pub failed: u64,
     /// TASK_KILLED.
     pub killed: u64,
-    /// Any other end.
+    /// Any other terminal state.
     pub other: u64,
     /// The part of `other` that is TASK_GONE.
     pub gone: u64,
@@ -490,7 +492,7 @@ pub struct Counts {
 }
 
 impl Counts {
-    /// One more task ended, in this state.
+    /// Counts a task that terminated in this state.
     pub(super) const fn add(&mut self, state: mesos::TaskState) {
         match state {
             mesos::TaskState::TaskFinished => self.finished += 1,
@@ -527,12 +529,12 @@ pub struct ExecutorStates {
     pub terminating: usize,
 }
 
-/// What an agent has and does now, for metrics and people.
+/// A summary of an agent's current state, for metrics and operators.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Overview {
     /// Its id, once registered.
     pub agent: Option<AgentId>,
-    /// Whether a master knows it now.
+    /// Whether it is currently registered with a master.
     pub registered: bool,
     /// Tasks that are being prepared.
     pub tasks_starting: usize,
@@ -544,7 +546,7 @@ pub struct Overview {
     pub containers_with_image: usize,
     /// Tasks that are being killed.
     pub tasks_killing: usize,
-    /// Tasks of an earlier run whose containers were not heard of yet.
+    /// Tasks of an earlier run whose containers have not been reported yet.
     pub tasks_recovering: usize,
     /// Custom executors, and default ones with tasks.
     pub executors: usize,
@@ -556,20 +558,20 @@ pub struct Overview {
     pub sandbox_age_max: Duration,
     /// Custom executors that have no task.
     pub idle_executors: usize,
-    /// What those hold all the same, until they exit.
+    /// The resources that idle executors hold until they exit.
     pub held_idle: Resources,
     /// Updates that no framework has acknowledged.
     pub updates_pending: usize,
     /// Sandboxes that wait to be deleted.
     pub sandboxes_kept: usize,
-    /// Everything there is.
+    /// The total resources.
     pub total: Resources,
-    /// What no task holds.
+    /// The resources that no task holds.
     pub free: Resources,
     /// The estimate of allocated but unused cores.
     pub revocable_cpus_total: Fixed,
     /// Revocable cores that tasks hold.
     pub revocable_cpus_used: Fixed,
-    /// Since the start.
+    /// The counters since the agent's start.
     pub counts: Counts,
 }

@@ -1,4 +1,4 @@
-//! From a task as the wire describes it to a container that can be started, or to a refusal.
+//! Converts a task's wire description into a container launch, or into a rejection.
 
 use std::time::Duration;
 
@@ -22,18 +22,18 @@ use super::shared::{self, Shared};
 use super::volumes::{Mounted, mounted, put_again};
 use super::{Confinement, ContainerId, Owner, SandboxId, Settings};
 
-/// A task that asks no memory gets this much, as in Mesos.
+/// The memory of a task that requests none, as in Mesos.
 const MEM_DEFAULT: Fixed = Fixed::units(32);
-/// Below this no program starts.
+/// The minimum memory limit. No program starts with less.
 const MEM_MIN: Fixed = Fixed::units(4);
-/// Bounds on what one task may bring along; the kernel's own are near.
+/// Limits on the size of one task's command, close to the kernel's own.
 const ARGUMENTS_MAX: usize = 100_000;
 const URIS_MAX: usize = 1000;
 
 /// A file to fetch into the sandbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Uri {
-    /// Where from: an absolute path, `file://`, `http://` or `https://`.
+    /// The source: an absolute path, `file://`, `http://` or `https://`.
     pub value: String,
     /// Make it executable.
     pub executable: bool,
@@ -54,41 +54,42 @@ pub struct Launch {
     pub sandbox: SandboxId,
     /// The agent's id when it was launched.
     pub agent: AgentId,
-    /// The program; without a slash it is looked for along the task's `PATH`.
+    /// The program. A name without a slash is searched for in the task's `PATH`.
     pub program: String,
     /// Its arguments, `argv[0]` first.
     pub argv: Vec<String>,
-    /// Its environment; of two of one name the later counts.
+    /// Its environment. If a name occurs twice, the later value wins.
     pub environment: Vec<(String, String)>,
     /// Its effective host user; `None`: the agent's own. Without an image it runs as this account,
     /// if the agent may switch users. The user inside an image is [`Image::user`].
     pub user: Option<String>,
-    /// What to fetch before it starts.
+    /// The files to fetch before it starts.
     pub uris: Vec<Uri>,
-    /// The persistent volumes that it may change; the others are among its `confinement`'s.
+    /// The writable persistent volumes that are linked into its sandbox. The others are in its
+    /// `confinement`.
     pub volumes: Vec<Mounted>,
-    /// What it holds on this agent.
+    /// The resources that it holds on this agent.
     pub resources: Resources,
-    /// Its limit of memory in bytes; [`Confinement::UNLIMITED`] for none.
+    /// Its memory limit in bytes; [`Confinement::UNLIMITED`] for none.
     pub memory_bytes: u64,
-    /// How large its output may grow.
+    /// The size limits of its output.
     pub logs: LogBounds,
-    /// What else it asks of its container.
+    /// Its other container settings.
     pub confinement: Confinement,
-    /// Its root file system; `None`: the machine's.
+    /// Its root file system; `None`: the host's.
     pub image: Option<Box<Image>>,
     /// The network that it is in.
     pub network: Network,
     /// The volumes of its default executor, if that has `shared_volumes`.
     pub shared: Option<Box<Shared>>,
-    /// Set for a further program in a container that runs: then `container` alone is its own, and
-    /// all else is that of the topmost container above it.
+    /// Set for an additional program in a running container. Then only `container` is its own, and
+    /// everything else is its top-level ancestor's.
     pub nested: Option<Nesting>,
     /// Set for a task with a lifecycle.
     pub attempt: Option<Attempt>,
 }
 
-/// Why a task is not taken on.
+/// Why a task is rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
     pub(super) state: TaskState,
@@ -125,13 +126,12 @@ pub(super) struct GroupRun {
     pub(super) container: ContainerId,
 }
 
-/// What a container is laid out from.
+/// The inputs from which a container's launch is planned.
 struct Wanted<'a> {
     /// "task x" or "executor x".
     subject: String,
     command: &'a mesos::CommandInfo,
-    /// Resources, limits and what it asks of its container; for an executor, its own in a task's
-    /// form.
+    /// The resources, limits and container settings. An executor's are converted to a task's form.
     info: &'a mesos::TaskInfo,
     sandbox: SandboxId,
     resources: Resources,
@@ -139,7 +139,7 @@ struct Wanted<'a> {
     own: Vec<(&'static str, String)>,
 }
 
-/// Lays out the container of a task.
+/// Plans the launch of a task's container.
 pub(super) fn plan(
     settings: &Settings,
     agent: &AgentId,
@@ -208,7 +208,8 @@ pub(super) fn plan(
     lay_out(settings, agent, framework, wanted)
 }
 
-/// Lays out the container of a custom executor, which holds its tasks' resources beside its own.
+/// Plans the launch of a custom executor's container, which holds its tasks' resources in addition
+/// to its own.
 pub(super) fn plan_executor(
     settings: &Settings,
     agent: &AgentId,
@@ -272,7 +273,7 @@ pub(super) fn plan_executor(
     lay_out(settings, agent, framework, wanted)
 }
 
-/// The resources that are asked for, when there are as much.
+/// The requested resources, if they fit into `free`.
 pub(super) fn fitting(
     settings: &Settings,
     agent: &AgentId,
@@ -299,7 +300,7 @@ pub(super) fn fitting(
     })
 }
 
-/// Memory that a container is limited to, in bytes.
+/// A container's memory limit, in bytes.
 pub(super) fn memory_bytes(resources: &Resources) -> u64 {
     let asked = resources.mem();
     let memory = if asked.is_zero() {
@@ -310,7 +311,7 @@ pub(super) fn memory_bytes(resources: &Resources) -> u64 {
     memory.thousandths().saturating_mul(1 << 20) / 1000
 }
 
-/// Disk that a sandbox may hold, in bytes; `None` where none was asked for.
+/// A sandbox's disk limit, in bytes; `None` if no disk was requested.
 pub(super) fn disk_bytes(resources: &Resources) -> Option<u64> {
     let sandbox = resources.filter(|_, lot| lot.disk().is_none());
     let disk = sandbox.scalar(&Name::DISK).thousandths();
@@ -351,8 +352,8 @@ fn lay_out(
     } = wanted;
     let invalid = |what: String| Refusal::invalid(format!("{subject}{what}"));
     check_user(settings, command.effective_host_user(framework)).map_err(invalid)?;
-    // As it was asked for: what it holds names volumes as the agent does, without the place where
-    // this container wants them.
+    // Use the resources as requested. The held ones name volumes as the agent does, without this
+    // container's mount paths.
     let asked =
         resources_from_wire(&info.resources).map_err(|error| invalid(format!(": {error}")))?;
     let volumes = mounted(&asked).map_err(|what| {
@@ -385,7 +386,7 @@ fn lay_out(
     }
     let own_program = image.as_ref().and_then(|image| image.arguments.clone());
     let (program, argv) = match own_program {
-        // The image says which.
+        // The image determines the program.
         Some(arguments) => (String::new(), arguments),
         None => program(command).map_err(|what| invalid(format!(" {what}")))?,
     };
@@ -424,13 +425,13 @@ fn lay_out(
         own.push(("MESOS_CONTAINER_NAME", name));
     }
     let place = (agent, &sandbox.framework, directory.as_str());
-    // The programs of an image are where it says, and not where the machine's are.
+    // An image's programs are at its own paths, so the host's variables do not apply.
     let machines = if image.is_some() {
         &[][..]
     } else {
         &settings.environment
     };
-    // They cannot choose other GPUs than those that were assigned.
+    // These variables cannot select GPUs other than the assigned ones.
     let has_gpus = !resources.scalar(&Name::GPUS).is_zero();
     let over = of_container.into_iter();
     let over = over.filter(|(name, _)| !has_gpus || name != CUDA_DEVICES);
@@ -475,7 +476,7 @@ fn lay_out(
     Ok(launch)
 }
 
-/// As Mesos writes durations (stout): a number and the largest unit that leaves it whole.
+/// Formats a duration as Mesos does (stout): a whole number in the largest possible unit.
 fn duration_text(duration: Duration) -> String {
     let nanos = duration.as_nanos();
     let units = [
@@ -503,7 +504,7 @@ impl Refusal {
         }
     }
 
-    /// Its executor is not there any more, and the master has not heard.
+    /// The rejection for a task whose executor is gone without the master knowing yet.
     pub(super) fn executor_gone(framework: &mesos::FrameworkInfo, executor: &ExecutorId) -> Self {
         Self {
             state: dropped(framework),
@@ -516,7 +517,7 @@ impl Refusal {
     }
 }
 
-/// TASK_DROPPED, or what stands for it with frameworks that do not know it.
+/// TASK_DROPPED, or TASK_LOST for frameworks that are not partition-aware.
 pub(super) fn dropped(framework: &mesos::FrameworkInfo) -> TaskState {
     if can(framework, Type::PartitionAware) {
         TaskState::TaskDropped
@@ -533,7 +534,7 @@ pub(super) fn can(framework: &mesos::FrameworkInfo, wanted: Type) -> bool {
         .any(|capability| capability.r#type() == wanted)
 }
 
-/// 0 has a meaning, at once; what lies before that has none.
+/// Rejects a negative duration. Zero is valid and means immediately.
 fn refuse_negative(name: &str, time: Option<&mesos::DurationInfo>) -> Result<(), String> {
     match time.map(|time| time.nanoseconds) {
         Some(nanoseconds @ ..0) => Err(format!(
@@ -567,7 +568,7 @@ pub(super) fn program(
     Ok((value, argv))
 }
 
-/// What Mesos gives containers, and what the command sets itself, which wins.
+/// A container's environment: the variables that Mesos defines, overridden by the command's own.
 fn environment(
     settings: &Settings,
     (agent, framework, directory): (&AgentId, &FrameworkId, &str),
@@ -606,7 +607,7 @@ fn environment(
             set.insert(name, value);
             continue;
         }
-        // Only the agent knows where the sandbox is, and not every command has a shell to ask.
+        // Only the agent knows the sandbox's path, and not every command has a shell to expand it.
         set.insert(name, value.replace("${MESOS_SANDBOX}", directory));
     }
     set.extend(over);

@@ -113,7 +113,7 @@ pub struct ListedContainer {
     pub run: Option<ContainerId>,
     /// Its id as clients name it, its addresses and its first process.
     pub status: mesos::ContainerStatus,
-    /// Its statistics are the sum of these. A default executor has a part for each task.
+    /// The process trees whose statistics are summed. A default executor has one for each task.
     pub parts: Vec<ContainerPart>,
 }
 

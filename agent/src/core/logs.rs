@@ -1,31 +1,31 @@
-//! How large a task's stdout and stderr may grow before they are put aside, and how many of those
-//! are kept.
+//! The size at which a task's stdout and stderr are rotated, and the number of rotated files to
+//! keep.
 //!
-//! The agent's settings apply unless the task's environment says otherwise, by the variables of
+//! The agent's settings apply unless the task's environment overrides them with the variables of
 //! Mesos' `LogrotateContainerLogger` (Mesos, `logging.md`): `CONTAINER_LOGGER_MAX_STDOUT_SIZE`
-//! (`10MB`; `0B` for no bound) and `CONTAINER_LOGGER_LOGROTATE_STDOUT_OPTIONS` (`rotate 9`), and
+//! (`10MB`; `0B` for no limit) and `CONTAINER_LOGGER_LOGROTATE_STDOUT_OPTIONS` (`rotate 9`), and
 //! the same for STDERR.
 
-/// The least bound, as in Mesos: a page.
+/// The smallest size limit, as in Mesos: one page.
 const SIZE_MIN: u64 = 4096;
-/// The most files to keep of each; each is renamed at every rotation.
+/// The most rotated files for one stream. Each is renamed at every rotation.
 const FILES_MAX: u32 = 1000;
 
-/// The bound of one stream.
+/// The rotation limits of one stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogBound {
-    /// Bytes after which `stdout` becomes `stdout.1`; `None`: it grows as it will.
+    /// The size in bytes at which `stdout` becomes `stdout.1`; `None`: unlimited.
     pub size_max: Option<u64>,
-    /// How many files are kept beside the current one.
+    /// How many files are kept besides the current one.
     pub files_max: u32,
 }
 
-/// The bounds of both streams.
+/// The rotation limits of both streams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogBounds {
-    /// Of stdout.
+    /// The limits of stdout.
     pub stdout: LogBound,
-    /// Of stderr.
+    /// The limits of stderr.
     pub stderr: LogBound,
 }
 
@@ -58,7 +58,7 @@ pub(super) enum LogVariableError {
 }
 
 impl LogBounds {
-    /// Whether anything is bounded.
+    /// Whether either stream has a size limit.
     pub const fn are_set(&self) -> bool {
         self.stdout.size_max.is_some() || self.stderr.size_max.is_some()
     }
@@ -75,7 +75,7 @@ impl super::Launch {
     }
 }
 
-/// The bounds of a task with this environment.
+/// The limits of a task with this environment.
 pub(super) fn bounds(
     default: LogBound,
     environment: &[(String, String)],
@@ -109,7 +109,7 @@ pub(super) fn bounds(
     })
 }
 
-/// Reads `10MB` in steps of 1024, as Mesos does; `None` for zero.
+/// Parses a size such as `10MB` in powers of 1024, as Mesos does; `None` for zero.
 pub(crate) fn size(text: &str) -> Result<Option<u64>, LogSizeError> {
     match allotment_types::resources::bytes(text).ok_or(LogSizeError::Malformed)? {
         0 => Ok(None),

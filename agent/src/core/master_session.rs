@@ -1,7 +1,7 @@
 //! Finding a master and staying registered with it.
 //!
-//! One connection at a time. Every failure waits longer before the next try, with jitter, and
-//! moves on to the next master; a registration resets the wait.
+//! There is one connection at a time. Each failure increases the jittered delay before the next
+//! attempt and moves on to the next master. A registration resets the delay.
 
 use std::time::Duration;
 
@@ -12,24 +12,24 @@ use allotment_types::Timestamp;
 use super::random::Random;
 use super::{Effect, Settings};
 
-/// How long a connection attempt and an answer to `register` may take.
+/// The timeout for a connection attempt and for the response to `register`.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// After a refusal the operator has to act; asking more often does not help.
+/// The retry delay after a rejection. The operator has to act, so faster retries do not help.
 const REJECTED_WAIT: Duration = Duration::from_secs(10);
 /// Bounds on what a master may announce as ping timeout.
 const PING_TIMEOUT: (f64, f64) = (0.1, 3600.0);
 
-/// Where this agent stands with its master.
+/// The state of this agent's connection to its master.
 #[derive(Debug)]
 pub struct Session {
     state: State,
-    /// Names this process to masters.
+    /// Identifies this process to masters.
     process: u64,
-    /// Numbers connections.
+    /// The number of connections so far, which numbers the next one.
     n_sessions: u64,
     n_failures: u32,
-    /// How many masters of the list are passed over, so that agents which lose their leader in
-    /// the same instant do not all ask the same one.
+    /// How many masters in the list are skipped, so that agents which lose their leader at the same
+    /// moment do not all contact the same one.
     passed_over: u64,
 }
 
@@ -85,7 +85,8 @@ impl Session {
         })
     }
 
-    /// The connection stands: true when it is the current one and `register` is due.
+    /// Handles an established connection. Returns true if it is the current one and `register` is
+    /// due.
     pub(super) fn on_connected(&mut self, now: Timestamp, session: u64) -> bool {
         match self.state {
             State::Connecting {
@@ -99,7 +100,7 @@ impl Session {
         }
     }
 
-    /// Which registration the one on this connection is.
+    /// Identifies the registration attempt on this connection.
     pub(super) const fn attempt(&self, session: u64) -> Attempt {
         Attempt {
             process: self.process,
@@ -107,7 +108,7 @@ impl Session {
         }
     }
 
-    /// Something came from the master: false when it came on a connection that is over.
+    /// Records a message from the master. Returns false if it came on a stale connection.
     pub(super) fn on_heard(&mut self, now: Timestamp, from: u64) -> bool {
         match &mut self.state {
             State::Registering { session, .. } => *session == from,
@@ -125,7 +126,7 @@ impl Session {
             return;
         };
         let (min, max) = PING_TIMEOUT;
-        // NaN included: clamp would keep it.
+        // NaN needs its own case, because `clamp` would keep it.
         let seconds = if ping_timeout_seconds.is_nan() {
             max
         } else {
@@ -181,7 +182,7 @@ impl Session {
         self.state = State::Waiting { until: now + wait };
     }
 
-    /// Connects when it is time, and gives up on a master that says nothing.
+    /// Connects when the delay has passed, and disconnects from a silent master.
     pub(super) fn act_on_time(
         &mut self,
         now: Timestamp,

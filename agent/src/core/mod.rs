@@ -1,33 +1,34 @@
-//! What an agent decides: when to register, what to start and end, what to report.
+//! The agent's decisions: when to register, what to start and kill, and what to report.
 //!
-//! - [`io`]: what goes in and comes out. `dispatch`: where each input goes.
+//! - [`io`]: inputs and effects. `dispatch`: routes each input.
 //! - [`master_session`]: finding a master and staying registered with it.
-//! - [`task`]: one task and its stream of status updates; `tasks`: what the agent does about them.
-//! - `executor`: the life of one executor; `executors`: what is said to and by custom ones;
-//!   `groups`: the default executor, which the agent plays itself.
+//! - [`task`]: one task and its stream of status updates; `tasks`: the agent's handling of tasks.
+//! - `executor`: the lifecycle of one executor; `executors`: communication with custom executors;
+//!   `groups`: the default executor, which is built into the agent.
 //! - `lifecycle`: start order, restarts, probes and hooks in those groups.
-//! - [`check`]: whether it does what it should.
-//! - [`confinement`]: what a task asks of its container beyond a command. [`image`], [`network`]: its
-//!   files and addresses; [`docker`]: Docker's words for all of that.
-//! - [`exec`]: further programs beside a task; [`nested`]: those that nobody listens to.
+//! - [`check`]: checks and health checks.
+//! - [`confinement`]: a task's container settings beyond its command. [`image`], [`network`]: its
+//!   files and addresses; [`docker`]: Docker's parameters for all of that.
+//! - [`exec`]: additional programs in a task's container; [`nested`]: those that run without an
+//!   attached client.
 //! - `standalone`: containers that an operator launches without a framework.
-//! - `listing`: what the operator API shows; `history`: the completed part of it.
-//! - `gpus`: which of its GPUs a task has. `garbage`: how long sandboxes are kept.
+//! - `listing`: the state that the operator API shows; `history`: the completed part of it.
+//! - `gpus`: the assignment of GPUs to tasks. `garbage`: how long sandboxes are kept.
 //! - `departure`: when the agent leaves by itself.
 //! - [`disk_pressure`]: when the disk is too full for new tasks.
-//! - [`sandbox`]: names of containers, and where their files lie.
-//! - [`launch`]: from a task as the wire describes it to a container, or to a refusal.
-//! - [`logs`]: how large its output may grow.
+//! - [`sandbox`]: container names and sandbox paths.
+//! - [`launch`]: converts a task's description into a container launch or a rejection.
+//! - [`logs`]: the size limits of a task's output.
 //! - `metering`: usage accounting.
 //! - `oversubscription`: unused CPU offered as revocable, and evictions.
-//! - [`checkpoint`]: what an earlier run wrote down; [`recover`]: going on from there.
-//! - [`volumes`]: reservations and volumes, made at run time.
+//! - [`checkpoint`]: the state that an earlier run persisted; [`recover`]: recovery from it.
+//! - [`volumes`]: reservations and volumes created at run time.
 //! - [`shared`]: the volumes that the tasks of a group share.
 //! - [`random`]: the seeded generator behind ids and jitter.
-//! - `register`: what the agent says of itself when it comes to a master, and what that answers.
+//! - `register`: the registration message and the master's reply.
 //!
-//! [`Core`] is input and time in, effects out. How processes are started, files fetched and
-//! bytes sent is left to the edge.
+//! [`Core`] takes inputs and the time, and returns effects. The edge starts processes, fetches
+//! files and sends bytes.
 
 pub mod check;
 pub mod checkpoint;
@@ -107,8 +108,8 @@ pub use sandbox::{ContainerId, Owner, SandboxId};
 pub use standalone::STANDALONE;
 use task::{Host, Task};
 
-/// How long an agent that leaves for good waits for frameworks to acknowledge what it has told them,
-/// so that it can tell them the rest.
+/// How long an agent that shuts down permanently waits for frameworks to acknowledge status
+/// updates, so that it can send the remaining ones.
 const TELLING_MAX: Duration = Duration::from_secs(2);
 
 type Step = Effects<Record, Effect>;
@@ -123,8 +124,8 @@ pub struct Core {
     session: Session,
     tasks: BTreeMap<Key, Task>,
     containers: BTreeMap<ContainerId, Key>,
-    /// When each task next has something to do, so that a step costs the same with ten tasks
-    /// and with ten thousand.
+    /// Each task's next deadline, so that a step costs the same with ten tasks as with ten
+    /// thousand.
     deadlines: BTreeSet<(Timestamp, Key)>,
     frameworks: BTreeMap<FrameworkId, Framework>,
     executors: BTreeMap<ExecutorKey, Executor>,
@@ -139,9 +140,9 @@ pub struct Core {
     free: Resources,
     /// `None` unless this agent oversubscribes.
     estimator: Option<Estimator>,
-    /// Sandboxes of ended tasks by the time of their deletion.
+    /// The sandboxes of terminated tasks, by deletion time.
     collect_at: BTreeMap<(Timestamp, SandboxId), AgentId>,
-    /// By how much earlier they go because the disk is full.
+    /// How much earlier sandboxes are deleted because of disk usage.
     collect_early: Duration,
     stopping: Stopping,
     watch: departure::Watch,
@@ -156,7 +157,7 @@ pub struct Core {
 #[derive(Debug)]
 struct Framework {
     info: mesos::FrameworkInfo,
-    /// Its tasks and executors.
+    /// The number of its tasks and executors.
     n_users: usize,
 }
 
@@ -171,10 +172,10 @@ enum Stopping {
     No,
     /// Killing tasks.
     Ending,
-    /// Nothing runs any more, but how something ended was not told yet: each task's updates go one
-    /// at a time.
+    /// Nothing runs any more, but some terminal updates are unsent, because each task's updates are
+    /// sent one at a time.
     Telling {
-        /// For no longer than this.
+        /// The deadline for sending them.
         until: Timestamp,
     },
     Done,
@@ -183,7 +184,7 @@ enum Stopping {
 impl Core {
     /// An agent without tasks. `agent` is the id of an earlier run.
     fn new(settings: Settings, agent: Option<AgentId>, seed: u64, now: Timestamp) -> Self {
-        // A generator of its own, for the other one's numbers are told to nobody.
+        // Use a separate generator, because the main one's numbers must not be disclosed.
         let process = Random::new(!seed).next_u64();
         let random = Random::new(seed);
         let session = Session::new(now, process);
@@ -218,7 +219,7 @@ impl Core {
         }
     }
 
-    /// When [`Input::Tick`] next matters.
+    /// The next time at which [`Input::Tick`] has an effect.
     pub fn next_deadline(&self) -> Option<Timestamp> {
         if self.stopping == Stopping::Done {
             return None;
@@ -242,7 +243,7 @@ impl Core {
             .min()
     }
 
-    /// What there is to see.
+    /// A summary of the agent's state.
     pub fn overview(&self) -> Overview {
         let count =
             |wanted: fn(&Task) -> bool| self.framework_tasks().filter(|t| wanted(t)).count();
@@ -290,19 +291,19 @@ impl Core {
         .count()
     }
 
-    /// Whether anything of a task runs here or is about to.
+    /// Whether a task is running here or is about to start.
     pub fn is_live(&self, framework: &FrameworkId, task: &TaskId) -> bool {
         let key = (framework.clone(), task.clone());
         self.tasks.get(&key).is_some_and(|task| !task.is_ended())
     }
 
-    /// The first process of a task's own container, while it runs.
+    /// The PID of the init of a task's own container, while it runs.
     pub fn init_of(&self, framework: &FrameworkId, task: &TaskId) -> Option<i32> {
         let task = self.tasks.get(&(framework.clone(), task.clone()))?;
         task.pid().filter(|pid| *pid > 0)
     }
 
-    /// The custom executor that has a task, while anything of it is known here.
+    /// The custom executor of a task, as long as the task is known here.
     pub fn custom_executor_of(&self, framework: &FrameworkId, task: &TaskId) -> Option<ExecutorId> {
         match self.tasks.get(&(framework.clone(), task.clone()))?.host() {
             Host::Executor(hosted) => Some(hosted.executor.clone()),
@@ -310,7 +311,7 @@ impl Core {
         }
     }
 
-    /// The task of a container in which something runs or is about to.
+    /// The task of a container that is running or about to start.
     pub fn task_of(&self, container: &ContainerId) -> Option<(FrameworkId, TaskId)> {
         self.containers.get(container).cloned()
     }
@@ -359,7 +360,8 @@ impl Core {
                 );
             }
             if self.removal.is_some() {
-                // Last: after a crash before this, the master rejects the same id again.
+                // Do this last: after a crash before this point, the master rejects the same id
+                // again.
                 self.agent = None;
                 step.persist.push(self.agent_record());
             }
@@ -367,14 +369,14 @@ impl Core {
         }
     }
 
-    /// One more task or executor of a framework is here.
+    /// Counts one more task or executor of a framework.
     fn use_framework(&mut self, id: &FrameworkId) {
         if let Some(framework) = self.frameworks.get_mut(id) {
             framework.n_users += 1;
         }
     }
 
-    /// One of them is gone.
+    /// Counts one task or executor less, and forgets the framework with its last one.
     fn unuse_framework(&mut self, id: &FrameworkId) {
         if let Some(framework) = self.frameworks.get_mut(id) {
             framework.n_users = framework.n_users.saturating_sub(1);

@@ -1,12 +1,12 @@
-//! Further programs in containers that run, which nobody listens to: Mesos' nested containers
+//! Additional programs in running containers, without an attached client: Mesos' nested containers
 //! (`LAUNCH_NESTED_CONTAINER`).
 //!
-//! One shares isolation and limits of the container that it is in, its parent, and ends with it. It
-//! is there without the connection that asked for it and without the agent: like a task it is
-//! written down before it begins, found again afterwards, and how it ended is remembered until
-//! somebody removes it or many others have ended.
+//! A nested container shares its parent's isolation and limits, and is killed with it. It survives
+//! both the connection that launched it and the agent. Like a task, it is checkpointed before it
+//! starts and recovered after a restart. Its exit status is kept until a client removes it or many
+//! others have exited.
 //!
-//! Clients name one by an id of their own below that of its parent, which may be nested itself.
+//! Clients name it by their own id below that of its parent, which may itself be nested.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,19 +20,19 @@ use super::launch::Launch;
 use super::sandbox::ContainerId;
 use super::{Core, Effect, Outcome, Record, Step};
 
-/// How many may run in one container.
+/// How many nested containers may run in one container.
 const RUNNING_MAX: usize = 256;
-/// How many ends are remembered on one agent.
+/// How many exit statuses are kept on one agent.
 const ENDED_MAX: usize = 256;
-/// How deep they may lie in each other.
+/// The maximum nesting depth.
 const DEPTH_MAX: usize = 8;
 
 /// A nested container as its clients name it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NestedId {
-    /// Its own.
+    /// Its own name.
     pub name: String,
-    /// Those above it, the nearest first. The last that this agent gave itself is where it begins.
+    /// Its ancestors, innermost first. Resolution starts at an id that this agent generated.
     pub parents: Vec<String>,
 }
 
@@ -43,17 +43,17 @@ impl NestedId {
     }
 }
 
-/// Where a nested container is.
+/// The position of a nested container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Nesting {
-    /// The container that it is in.
+    /// Its parent container.
     pub parent: ContainerId,
-    /// Names from the sandbox of the topmost container down to its own.
+    /// The names from its top-level ancestor's sandbox down to its own.
     pub path: Vec<String>,
 }
 
 impl Nesting {
-    /// Its sandbox, relative to that of the topmost container.
+    /// Its sandbox, relative to that of its top-level ancestor.
     pub fn folder(&self) -> String {
         let folders: Vec<String> = self
             .path
@@ -64,87 +64,87 @@ impl Nesting {
     }
 }
 
-/// Where one stands.
+/// The state of a nested container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NestedState {
-    /// It is being begun, or was by an earlier run of the agent and nothing was heard of it yet.
+    /// It is starting, or an earlier run of the agent started it and it has not been reported yet.
     Starting,
-    /// Its program runs.
+    /// Its program is running.
     Running,
-    /// Nothing of it runs any more.
+    /// It has terminated.
     Ended(NestedEnd),
 }
 
-/// How one ended.
+/// How a nested container terminated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NestedEnd {
-    /// As `wait` returns it; `None`: nothing is known of it.
+    /// Its wait status; `None` if that is unknown.
     pub status: Option<i32>,
-    /// Why, where it is not its program's doing.
+    /// The reason, unless its program exited by itself.
     pub message: Option<String>,
-    /// It never ran.
+    /// Whether it failed to start.
     pub refused: bool,
 }
 
-/// What there is to know of one.
+/// The location and state of a nested container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NestedView {
-    /// The sandbox of the topmost container above it, relative to the work folder.
+    /// The sandbox of its top-level ancestor, relative to the work directory.
     pub sandbox: String,
-    /// Where it is.
+    /// Its position.
     pub nesting: Nesting,
-    /// Where it stands.
+    /// Its state.
     pub state: NestedState,
 }
 
-/// What is ordered of one.
+/// A command for a nested or standalone container.
 #[derive(Debug)]
 pub enum NestedOrder {
-    /// To be begun, with this program.
+    /// Launch it with this program.
     Launch(Box<Command>),
-    /// To be launched without a parent. The task's id is the container's name.
+    /// Launch it without a parent. The task's id is the container's name.
     LaunchStandalone(Box<mesos::TaskInfo>),
-    /// To be ended.
+    /// Kill it.
     End(Harshness),
-    /// To be forgotten, now that it has ended.
+    /// Remove it after it has terminated.
     Remove,
 }
 
-/// What came of an order.
+/// The result of a command for a nested container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Done {
-    /// It is being followed.
+    /// The command is being carried out.
     Now,
-    /// One of this name is there, or has been.
+    /// Nothing was done, because a container of this name exists or has already terminated.
     Already,
 }
 
-/// How one is to be ended.
+/// How to kill a nested container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Harshness {
-    /// SIGTERM to everything in it.
+    /// Send SIGTERM to all its processes.
     Terminate,
-    /// SIGKILL.
+    /// Send SIGKILL.
     Destroy,
 }
 
-/// One of them.
+/// One nested container.
 #[derive(Debug, Clone)]
 pub(super) struct Entry {
     pub(super) nesting: Nesting,
-    /// The topmost container above it.
+    /// Its top-level ancestor.
     pub(super) root: ContainerId,
-    /// The sandbox of that.
+    /// The sandbox of that ancestor.
     pub(super) sandbox: String,
     state: NestedState,
-    /// Its first process, once it runs.
+    /// The PID of its init, once it runs.
     pub(super) init: Option<i32>,
 }
 
-/// The books of them.
+/// The agent's nested containers.
 #[derive(Debug, Default)]
 pub(super) struct Books {
-    /// By their own ids.
+    /// The containers, by the ids that the agent generated.
     entries: BTreeMap<ContainerId, Entry>,
     by_name: BTreeMap<(ContainerId, String), ContainerId>,
     ended: VecDeque<ContainerId>,
@@ -159,7 +159,7 @@ impl Entry {
         !matches!(self.state, NestedState::Ended(_))
     }
 
-    /// Reads what an earlier run wrote down.
+    /// Restores a nested container from an earlier run's checkpoint.
     pub(super) fn recovered(
         saved: allot::NestedCheckpoint,
     ) -> Result<(ContainerId, Self), CheckpointRecordError> {
@@ -182,7 +182,7 @@ impl Entry {
         Ok((id(&saved.container_id)?, entry))
     }
 
-    /// An earlier run wrote down how it ended.
+    /// Applies the exit that an earlier run checkpointed.
     pub(super) fn has_ended(&mut self, ended: allot::NestedEnded) {
         self.state = NestedState::Ended(NestedEnd {
             status: ended.status,
@@ -233,12 +233,12 @@ impl Books {
         self.entries.get(container)
     }
 
-    /// Those that run or are about to.
+    /// The nested containers that are running or starting.
     pub(super) fn live(&self) -> impl Iterator<Item = (&ContainerId, &Entry)> {
         self.entries.iter().filter(|(_, entry)| entry.is_live())
     }
 
-    /// Whether anything of them runs or is about to.
+    /// Whether any nested container is running or starting.
     pub(super) fn any_live(&self) -> bool {
         self.entries.values().any(Entry::is_live)
     }
@@ -264,7 +264,7 @@ impl Books {
         }));
     }
 
-    /// Those that run, or are about to, in this container.
+    /// The running or starting children of this container.
     fn live_in<'a>(&'a self, parent: &'a ContainerId) -> impl Iterator<Item = &'a ContainerId> {
         let children = self.entries.iter();
         let children = children.filter(move |(_, entry)| entry.nesting.parent == *parent);
@@ -273,7 +273,7 @@ impl Books {
             .map(|(id, _)| id)
     }
 
-    /// Everything that a later run needs of them.
+    /// The checkpoint records of all nested containers.
     pub(super) fn snapshot(&self) -> impl Iterator<Item = Record> {
         self.entries.iter().flat_map(|(container, entry)| {
             let ended = match &entry.state {
@@ -286,7 +286,7 @@ impl Books {
 }
 
 impl Core {
-    /// What is known of a nested container.
+    /// The location and state of a nested container.
     pub fn nested(&self, id: &NestedId) -> Option<NestedView> {
         if id.is_standalone() {
             return self.standalone_view(&id.name);
@@ -304,14 +304,14 @@ impl Core {
         self.nested.by_name.get(&(parent, id.name.clone())).cloned()
     }
 
-    /// The container that its clients name by these ids, the nearest first.
+    /// The container that clients name by these ids, innermost first.
     pub(super) fn container_of(&self, ids: &[String]) -> Option<ContainerId> {
         let (own, above) = ids.split_first()?;
         if let Some(task) = self.standalone(own).filter(|_| above.is_empty()) {
             return Some(task.container().clone());
         }
         if let Some(container) = ContainerId::parse(own) {
-            // Whatever stands above it: a task in a group is named below its executor.
+            // Ignore its ancestors: a task in a group is named below its executor.
             return Some(container);
         }
         let above = above.get(..above.len().min(DEPTH_MAX))?;
@@ -319,7 +319,7 @@ impl Core {
         self.nested.by_name.get(&(parent, own.clone())).cloned()
     }
 
-    /// What it takes to run `command` in the container of these ids, the nearest first.
+    /// Plans the launch of `command` in the container with these ids, innermost first.
     ///
     /// # Errors
     /// [`NoEntry`].
@@ -330,7 +330,8 @@ impl Core {
         self.entrance_of(&container, command)
     }
 
-    /// The same in a nested container, which is isolated as the topmost one above it.
+    /// Plans the launch of `command` in a nested container, which has the isolation of its
+    /// top-level ancestor.
     pub(super) fn entrance_nested(
         &self,
         container: &ContainerId,
@@ -350,7 +351,7 @@ impl Core {
         }))
     }
 
-    /// Tells the program of a nested container where it works.
+    /// Points the sandbox variables of a nested container's program to its own sandbox.
     fn in_own_sandbox(&self, launch: &mut Launch, sandbox: &str) {
         let Some(nesting) = &launch.nested else {
             return;
@@ -405,7 +406,7 @@ impl Core {
         launch.container = container.clone();
         launch.nested = Some(nesting);
         self.in_own_sandbox(&mut launch, &sandbox);
-        // These are its topmost container's, which has them already.
+        // These belong to the top-level container, which already has them.
         launch.uris.clear();
         launch.volumes.clear();
         step.persist.push(entry.record(&container));
@@ -453,7 +454,7 @@ impl Core {
         Ok(Done::Now)
     }
 
-    /// The program of a container runs; false: it is none of these.
+    /// Handles the start of a container's program. Returns false if the container is not nested.
     pub(super) fn on_nested_started(&mut self, container: &ContainerId, pid: i32) -> bool {
         let Some(entry) = self.nested.entries.get_mut(container) else {
             return false;
@@ -465,7 +466,7 @@ impl Core {
         true
     }
 
-    /// Nothing runs in a container any more; false: it is none of these.
+    /// Handles the termination of a container. Returns false if the container is not nested.
     pub(super) fn on_nested_ended(
         &mut self,
         container: &ContainerId,
@@ -484,7 +485,7 @@ impl Core {
             });
         }
         match end {
-            // Whoever asked for it has heard nothing, and may ask again.
+            // The client has received no response and may retry.
             None => self.nested.forget(container, step),
             Some(end) if entry.is_live() => {
                 step.persist.push(end.record(container));
@@ -502,13 +503,14 @@ impl Core {
         true
     }
 
-    /// A container is over: so is everything in it.
+    /// Kills the children of a container that has terminated.
     pub(super) fn end_nested_in(&self, parent: &ContainerId, step: &mut Step) {
         let children = self.nested.live_in(parent).cloned();
         step.then.extend(children.map(Effect::Destroy));
     }
 
-    /// Goes on with those of an earlier run. Those whose parent has ended meanwhile end too.
+    /// Recovers the nested containers of an earlier run, and kills those whose parent has
+    /// terminated meanwhile.
     pub(super) fn take_up_nested(
         &mut self,
         entries: BTreeMap<ContainerId, Entry>,
@@ -528,7 +530,7 @@ impl Core {
         step.then.extend(orphans);
     }
 
-    /// They ended with an earlier run.
+    /// Forgets all nested containers, because they were killed with an earlier run.
     pub(super) fn lose_nested(&mut self, step: &mut Step) {
         let all: Vec<ContainerId> = self.nested.entries.keys().cloned().collect();
         for container in all {

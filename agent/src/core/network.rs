@@ -1,4 +1,4 @@
-//! What a task says of its network.
+//! A task's network settings.
 
 mod error;
 
@@ -14,7 +14,7 @@ use allotment_types::Ranges;
 use super::docker::Options;
 pub(super) use error::NetworkRequestError;
 
-/// The name under which Mesos' operators configure what we have built in.
+/// The name that Mesos operators give the network that is built in here.
 const MESOS_BRIDGE: &str = "mesos-bridge";
 
 const SEARCH_DOMAINS_MAX: usize = 128;
@@ -22,21 +22,21 @@ const SEARCH_DOMAINS_MAX: usize = 128;
 /// The network of a container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Network {
-    /// Which; `None`: the machine's.
+    /// The kind of network; `None`: the host's.
     pub own: Option<Kind>,
-    /// Ports of the machine that lead to it.
+    /// The host ports that are forwarded to it.
     pub ports: Vec<PortMapping>,
-    /// Its host name; `None`: the machine's, or with a network of its own a short one.
+    /// Its host name; `None`: the host's, or a short generated one if it has its own network.
     pub hostname: Option<String>,
     /// The domain of its host name, for `/etc/hosts`.
     pub domainname: Option<String>,
-    /// Further names and addresses for `/etc/hosts`.
+    /// Additional names and addresses for `/etc/hosts`.
     pub hosts: Vec<(String, String)>,
-    /// Whom it asks for addresses, where it does not ask those of its network.
+    /// DNS settings that override those of its network.
     pub dns: Dns,
     /// The host's search domains follow those of `dns`, which otherwise replace them.
     pub keeps_search: bool,
-    /// For plugins.
+    /// The labels that are passed to network plugins.
     pub labels: BTreeMap<String, String>,
     /// Its search domains, and the team to which it is closed.
     pub scope: Scope,
@@ -47,10 +47,10 @@ pub struct Network {
 }
 
 impl Network {
-    /// Reads what a container asks for, of which `options` are Docker's.
+    /// Reads a container's network settings. `options` are its Docker parameters.
     ///
     /// # Errors
-    /// What cannot be had, to follow "asks for".
+    /// The unsupported request, as a clause that follows "asks for".
     pub(super) fn of(
         container: &mesos::ContainerInfo,
         options: &Options,
@@ -194,10 +194,10 @@ impl Network {
         (self.resolves_names, self.keeps_search) = (true, true);
     }
 
-    /// Whether every port that leads to it is the task's.
+    /// Checks that the task holds every host port that is forwarded to it.
     ///
     /// # Errors
-    /// Which is not, to follow "asks for".
+    /// A port that it does not hold, as a clause that follows "asks for".
     pub(super) fn check_ports(&self, held: &Ranges) -> Result<(), NetworkRequestError> {
         let is_foreign = |port: &&PortMapping| {
             let port = u64::from(port.host_port);
@@ -213,7 +213,7 @@ impl Network {
     }
 }
 
-/// A network by its name; `None` for the machine's.
+/// The network with this name; `None` for the host's.
 fn named_kind(name: &str) -> Option<Kind> {
     match name {
         "host" => None,

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-/// One sequence for all that an agent draws.
+/// The single source of an agent's random numbers.
 #[derive(Debug, Clone)]
 pub struct Random(allotment_types::Random);
 
 impl Random {
-    /// The same numbers for the same seed.
+    /// Creates a generator. The same seed gives the same numbers.
     pub const fn new(seed: u64) -> Self {
         Self(allotment_types::Random::new(seed))
     }
@@ -24,7 +24,7 @@ impl Random {
             .into_uuid()
     }
 
-    /// Somewhere in the upper half of `span`, so that many agents do not come at once.
+    /// A random duration in the upper half of `span`, so that many agents do not act at once.
     pub fn jittered(&mut self, span: Duration) -> Duration {
         let half = u64::try_from(span.as_nanos() / 2).unwrap_or(u64::MAX / 2);
         let part = (u128::from(self.next_u64()) * u128::from(half)) >> 64;

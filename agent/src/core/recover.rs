@@ -1,8 +1,8 @@
-//! An agent goes on where an earlier run of it ended.
+//! Recovers an agent's state from an earlier run.
 //!
-//! Every task that was not over is taken up again. Of each of its containers the containerizer
-//! tells in its time that it runs, that it ended and how, that it was never begun, or that it is
-//! lost; until then the agent says of it what it said last.
+//! Every unfinished task is recovered. For each container, the containerizer later reports that it
+//! is running, that it exited and how, that it never started, or that it is lost. Until then the
+//! agent keeps reporting the task's last known state.
 
 use std::net::IpAddr;
 
@@ -18,7 +18,7 @@ use super::sandbox::{ContainerId, Owner, SandboxId};
 use super::task::{Host, Task, Verdict};
 use super::{Core, Effect, Framework, Key, Outcome, Record, Settings, Step, Stopping};
 
-/// Why an agent cannot go on where it ended.
+/// Recovery is impossible because the agent's resources have shrunk below what is in use.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{holders} on this agent hold {held}, but its settings offer {offered} ({}); offer at least \
@@ -26,15 +26,15 @@ use super::{Core, Effect, Framework, Key, Outcome, Record, Settings, Step, Stopp
     list(lacks)
 )]
 pub struct Shrunk {
-    /// Who holds more than there is.
+    /// The holders of the missing resources.
     pub holders: &'static str,
-    /// How to end that.
+    /// How to release the resources.
     pub remedy: &'static str,
-    /// What they hold.
+    /// The resources that they hold.
     pub held: Resources,
-    /// What the settings offer now.
+    /// The resources that the settings offer now.
     pub offered: Resources,
-    /// Where it does not suffice.
+    /// The missing amounts.
     pub lacks: Vec<Shortfall>,
 }
 
@@ -44,11 +44,11 @@ fn list(lacks: &[Shortfall]) -> String {
 }
 
 impl Core {
-    /// An agent that goes on where the records of `checkpoint` end; an empty one begins anew.
-    /// `seed` feeds ids and jitter, and must differ between runs.
+    /// Recovers an agent from `checkpoint`; an empty one gives a new agent. `seed` feeds ids and
+    /// jitter, and must differ between runs.
     ///
     /// # Errors
-    /// [`Shrunk`] when live tasks hold more than there is now.
+    /// [`Shrunk`] if live tasks hold more resources than the agent now has.
     pub fn recover(
         mut settings: Settings,
         checkpoint: Checkpoint,
@@ -149,7 +149,7 @@ impl Core {
         }
     }
 
-    /// Executors go on with the tasks that they had, and with what was ordered of them.
+    /// Resumes executors with their tasks, and repeats any pending shutdown.
     fn take_up_executors(&mut self, now: Timestamp, step: &mut Step) {
         let lost = self.state_of_executorless();
         for (key, state) in lost {
@@ -170,7 +170,7 @@ impl Core {
             };
             let (empty, container) = (executor.tasks.is_empty(), executor.container.clone());
             match &executor.kind {
-                // Its last task ended in the same instant as the agent.
+                // Its last task terminated at the same moment as the agent.
                 Kind::Default if empty => self.forget_executor(now, &key, Some(0), step),
                 Kind::Default => {}
                 Kind::Custom(custom) => {
@@ -186,7 +186,7 @@ impl Core {
         }
     }
 
-    /// Live tasks that a custom executor has of which nothing is known any more.
+    /// The live tasks whose custom executor's record is lost, each with the state to report.
     fn state_of_executorless(&self) -> Vec<(Key, TaskState)> {
         let lost = self.tasks.iter().filter(|(key, task)| {
             let Host::Executor(hosted) = task.host() else {
@@ -213,7 +213,7 @@ impl Core {
         self.tasks.insert(key, task);
     }
 
-    /// A live task is one of its executor's again.
+    /// Adds a recovered live task to its executor again.
     fn rejoin(&mut self, key: &Key, task: &Task) {
         let Some(id) = task.executor() else {
             return;
@@ -223,7 +223,7 @@ impl Core {
             && !self.executors.contains_key(&executor_key)
             && let Some(info) = task.info().executor.clone()
         {
-            // Its record was lost; the task tells what it was.
+            // The executor's record was lost, so rebuild it from the task.
             let saved = SavedExecutor {
                 agent: task.agent().clone(),
                 info: *info,
@@ -257,7 +257,7 @@ impl Core {
         }
     }
 
-    /// Tasks that end with their agent ended with the earlier run.
+    /// Terminates all recovered tasks, on an agent whose tasks do not survive it.
     fn lose_all(&mut self, now: Timestamp, step: &mut Step) {
         step.then.clear();
         self.lose_nested(step);
@@ -271,11 +271,11 @@ impl Core {
             let left = allot::SandboxSummary::default();
             self.on_ended(now, container, (outcome, left), step);
         }
-        // Whatever they held of what there was then, now all there is is free.
+        // All resources are free now, whatever the tasks held of the earlier total.
         self.free = self.settings.capacity();
     }
 
-    /// Everything that a later run needs, in records.
+    /// The checkpoint records of the complete current state.
     pub fn snapshot(&self) -> Vec<Record> {
         let mut records = vec![self.agent_record()];
         for framework in self.frameworks.values() {
@@ -300,8 +300,8 @@ impl Core {
         agent_record(agent, &settings.boot_id, &settings.resources)
     }
 
-    /// No process of a container ever was: its task is begun in another one, unless it must not.
-    /// False: it must not.
+    /// Launches a task in a new container because its first one never started. Returns false if the
+    /// task must not be relaunched.
     pub(super) fn relaunch(
         &mut self,
         now: Timestamp,
@@ -357,7 +357,7 @@ impl Core {
         true
     }
 
-    /// Whether a sandbox belongs to something that runs or is about to.
+    /// Whether a sandbox belongs to a container that is running or starting.
     pub(super) fn is_in_use(&self, sandbox: &SandboxId) -> bool {
         self.containers.contains_key(&sandbox.container)
             || self.executor_containers.contains_key(&sandbox.container)

@@ -1,4 +1,4 @@
-//! Coming to a master: what an agent says of itself, and what it is answered.
+//! Registration with a master: the agent's request and the master's responses.
 
 use allotment_proto::convert::{domain_to_wire, resources_to_wire};
 use allotment_proto::{MESSAGE_LEN_MAX, allot, mesos};
@@ -11,7 +11,8 @@ use super::{Core, Effect, Step, send};
 const DETAILS_LEN_MAX: usize = MESSAGE_LEN_MAX;
 
 impl Core {
-    /// The connection stands: says who this agent is and what runs on it.
+    /// Sends the registration, with this agent's identity and tasks, once the connection is
+    /// established.
     pub(super) fn on_connected(&mut self, now: Timestamp, session: u64, step: &mut Step) {
         if !self.session.on_connected(now, session) {
             return;
@@ -91,7 +92,7 @@ impl Core {
         self.repeat_estimate(step);
     }
 
-    /// The master does not want this agent, as it is.
+    /// Handles the master's rejection of this agent.
     pub(super) fn on_rejected(
         &mut self,
         now: Timestamp,
@@ -118,7 +119,7 @@ impl Core {
         self.removal = Some(message.to_owned());
         self.on_stop(now, step);
         for task in self.tasks.values_mut() {
-            // Stopping has already ordered every container destroyed.
+            // Stopping has already requested the destruction of every container.
             task.forget(&mut Vec::new());
         }
         self.settle_all(now, step);
@@ -129,7 +130,7 @@ impl Core {
         self.removal.as_deref()
     }
 
-    /// The connection broke.
+    /// Handles a broken connection.
     pub(super) fn on_disconnected(&mut self, now: Timestamp, session: u64) {
         self.session
             .on_disconnected(now, session, &self.settings, &mut self.random);
@@ -144,13 +145,13 @@ impl Core {
             id: self.agent.as_ref().map(mesos::AgentId::from),
             domain: self.settings.domain.as_ref().map(domain_to_wire),
             certificate: None,
-            // The edge knows what its containerizer can do.
+            // The edge fills in the features of its containerizer.
             features: Vec::new(),
         }
     }
 }
 
-/// The master asks whether this agent is there.
+/// Answers the master's ping.
 pub(super) fn on_ping(session: u64, ping: &allot::Ping, step: &mut Step) {
     let sequence = ping.sequence;
     let pong = allot::agent_message::Message::Pong(allot::Pong { sequence });

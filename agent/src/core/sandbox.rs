@@ -1,4 +1,4 @@
-//! Names of containers, and where their sandboxes lie: as Mesos lays them out.
+//! Container names and sandbox paths, in Mesos' layout.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use allotment_types::{AgentId, ExecutorId, FrameworkId, TaskId};
 
 use super::random::Random;
 
-/// Names one run of a task or executor on this agent.
+/// Identifies one run of a task or executor on this agent.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ContainerId(std::sync::Arc<str>);
 
@@ -15,7 +15,7 @@ impl ContainerId {
         Self(random.uuid().to_string().into())
     }
 
-    /// Reads an id that this agent once made: a uuid.
+    /// Parses an id that this agent generated: a uuid.
     pub fn parse(text: &str) -> Option<Self> {
         uuid::Uuid::try_parse(text).ok()?;
         Some(Self(text.into()))
@@ -33,43 +33,43 @@ impl fmt::Display for ContainerId {
     }
 }
 
-/// Which sandbox.
+/// Identifies a sandbox.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SandboxId {
-    /// Whose framework.
+    /// The framework.
     pub framework: FrameworkId,
-    /// What it is the sandbox of.
+    /// The task or executor that owns the sandbox.
     pub owner: Owner,
-    /// Of which run.
+    /// The run.
     pub container: ContainerId,
 }
 
-/// What a sandbox belongs to.
+/// The owner of a sandbox.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Owner {
     /// A task with a container of its own.
     Task(TaskId),
     /// An executor.
     Executor(ExecutorId),
-    /// A task in a group of the default executor; its sandbox lies in the executor's.
+    /// A task in a group of the default executor. Its sandbox is inside the executor's.
     Nested {
-        /// Which task.
+        /// The task.
         task: TaskId,
-        /// In which executor.
+        /// The executor.
         executor: ExecutorId,
-        /// Of which run of that.
+        /// The executor's run.
         parent: ContainerId,
     },
 }
 
 impl SandboxId {
-    /// The folder of an executor relative to the work folder; a command task has an executor of
-    /// its own with the same id.
+    /// The directory of an executor, relative to the work directory. A command task has its own
+    /// executor with the same id.
     pub fn executor_folder(agent: &AgentId, framework: &FrameworkId, executor: &str) -> String {
         format!("slaves/{agent}/frameworks/{framework}/executors/{executor}")
     }
 
-    /// The folder of its executor relative to the work folder.
+    /// The directory of its executor, relative to the work directory.
     pub fn runs_below(&self, agent: &AgentId) -> String {
         let executor = match &self.owner {
             Owner::Task(task) => task.as_str(),
@@ -78,7 +78,7 @@ impl SandboxId {
         Self::executor_folder(agent, &self.framework, executor)
     }
 
-    /// The sandbox relative to the work folder.
+    /// The sandbox, relative to the work directory.
     pub fn folder(&self, agent: &AgentId) -> String {
         match self.parent_folder(agent) {
             Some(parent) => format!("{parent}/containers/{}", self.container),
@@ -86,7 +86,7 @@ impl SandboxId {
         }
     }
 
-    /// The sandbox that it lies in, relative to the work folder.
+    /// The sandbox that contains it, relative to the work directory.
     pub fn parent_folder(&self, agent: &AgentId) -> Option<String> {
         match &self.owner {
             Owner::Nested { parent, .. } => {
@@ -96,7 +96,7 @@ impl SandboxId {
         }
     }
 
-    /// The run of the default executor that it lies in.
+    /// The run of the default executor that contains it.
     pub const fn run(&self) -> Option<&ContainerId> {
         match &self.owner {
             Owner::Nested { parent, .. } => Some(parent),
@@ -104,7 +104,7 @@ impl SandboxId {
         }
     }
 
-    /// Its task, when it is one's alone.
+    /// Its task, unless it belongs to an executor.
     pub const fn task(&self) -> Option<&TaskId> {
         match &self.owner {
             Owner::Task(task) | Owner::Nested { task, .. } => Some(task),

@@ -28,10 +28,10 @@ const PATH_LEN_MAX: usize = 1024;
 /// The longest file name of Linux.
 const PART_LEN_MAX: usize = 255;
 
-/// What the tasks of one default executor share.
+/// The volumes and settings that the tasks of one default executor share.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shared {
-    /// By name.
+    /// The volumes, by name.
     pub volumes: BTreeMap<String, Contents>,
     /// The group inside the containers that owns the volumes.
     pub fs_group: Option<u32>,
@@ -39,12 +39,12 @@ pub struct Shared {
     pub share_ipc: bool,
 }
 
-/// What a shared volume holds at first.
+/// The initial contents of a shared volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Contents {
-    /// Nothing, on the work directory's disk.
+    /// Empty, on the work directory's disk.
     Disk,
-    /// Nothing, in a tmpfs of this many bytes.
+    /// Empty, in a tmpfs of this many bytes.
     Memory(u64),
     /// Read-only files.
     Files(Files),
@@ -65,7 +65,7 @@ pub struct SharedPart {
 
 impl SharedPart {
     /// # Errors
-    /// The invalid sub path, to follow "asks for".
+    /// The invalid sub path, as a clause that follows "asks for".
     pub(super) fn of(mount: &allot::SharedMount) -> Result<Self, SharedVolumeError> {
         let sub_path = relative(mount.sub_path()).map_err(|error| SharedVolumeError::SubPath {
             volume: mount.volume.clone(),
@@ -83,10 +83,10 @@ fn described(executor: &mesos::ExecutorInfo) -> Option<&allot::SharedVolumes> {
     executor.container.as_ref()?.shared_volumes.as_deref()
 }
 
-/// Gives a task of a group what its executor shares.
+/// Adds its executor's shared volumes and settings to the launch of a task in a group.
 ///
 /// # Errors
-/// What the task cannot have, to follow "asks for".
+/// The invalid request, as a clause that follows "asks for".
 pub(super) fn join(
     launch: &mut Launch,
     executor: Option<&mesos::ExecutorInfo>,
@@ -138,7 +138,7 @@ pub(super) fn join(
 }
 
 impl Launch {
-    /// Whether the edge has to open something of its group for it.
+    /// Whether the edge must open its group's volumes or IPC namespace for it.
     pub(crate) fn uses_shared(&self) -> bool {
         let mut sources = self.confinement.volumes.iter().map(|volume| &volume.source);
         let mounts = sources.any(|source| matches!(source, Some(Source::Shared(_))));

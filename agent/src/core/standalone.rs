@@ -1,8 +1,8 @@
 //! Standalone containers: an operator launches them on one agent, without a framework or an offer.
 //!
 //! Each is a task of the reserved framework [`STANDALONE`], so it is launched, checkpointed and
-//! recovered like any task. The master never hears of it. Its status updates stay queued as the
-//! record of its exit. As in Mesos, its resources are limits and are not taken from offers.
+//! recovered like any task. It is never reported to the master. Its status updates stay queued as
+//! the record of its exit. As in Mesos, its resources are limits and are not taken from offers.
 
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::convert::resources_from_wire;

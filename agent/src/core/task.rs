@@ -1,14 +1,14 @@
-//! The life of one task and its stream of status updates.
+//! The lifecycle of one task and its stream of status updates.
 //!
-//! Updates of one task go out one at a time: the next follows the acknowledgement of the one
-//! before. An update is repeated after 10 s, then after twice as long each time up to 10 min,
-//! and at once on a new session (Mesos' task status update manager).
+//! A task's updates are sent one at a time: each follows the acknowledgement of the previous one.
+//! An update is retried after 10 s, then with a doubling delay of up to 10 min, and immediately on
+//! a new session (Mesos' task status update manager).
 //!
-//! - `durable`: what it must not forget over a restart of the agent.
+//! - `durable`: the state that must survive an agent restart.
 //! - `hosted`: tasks in groups, and tasks that a custom executor runs.
-//! - `listed`: what the operator APIs show of it.
+//! - `listed`: a task's entry in the operator APIs.
 //! - `supervised`: restarts, probes and hooks of a task with a lifecycle.
-//! - `updates`: that stream. `verdict`: what the end of its container means.
+//! - `updates`: the update stream. `verdict`: the terminal status for a container's exit.
 
 mod durable;
 mod hosted;
@@ -38,11 +38,11 @@ use updates::InFlight;
 pub(super) use updates::network;
 pub(super) use verdict::Verdict;
 
-/// How often one run of the agent begins a task anew whose container was never begun: a task
-/// whose launch brings the launcher down must not do so for ever.
+/// How often one run of the agent relaunches a task whose container never started. A task whose
+/// launch crashes the launcher must not do so forever.
 const RELAUNCHES_MAX: u32 = 3;
 
-/// One task that this agent took on.
+/// One task that this agent has received.
 #[derive(Debug)]
 pub struct Task {
     agent: AgentId,
@@ -57,21 +57,21 @@ pub struct Task {
     in_flight: Option<InFlight>,
     /// Its TASK_RUNNING while that is held back, and until when. It is not persisted.
     delayed: Option<Box<(Timestamp, TaskStatus)>>,
-    /// Its framework is gone: nobody wants to hear of it any more.
+    /// Whether its framework is gone, so that no more updates are sent.
     forgotten: bool,
     lifecycle: Option<Box<supervised::Supervised>>,
     checks: Vec<Checker>,
-    /// What its health check found last.
+    /// The last result of its health check.
     healthy: Option<bool>,
-    /// Its progress differs from what was last written down.
+    /// Whether its progress differs from the last checkpoint.
     changed: bool,
-    /// What is known of its container is what an earlier run wrote down.
+    /// Whether its container's state is known only from an earlier run's checkpoint.
     recovering: bool,
-    /// It was taken on before the machine was started the last time.
+    /// Whether it was launched before the machine's last boot.
     of_earlier_boot: bool,
-    /// How often this run began it anew.
+    /// How often this run has relaunched it.
     n_relaunches: u32,
-    /// Its container's own or the agent's; `None` while it is not known which.
+    /// Its container's own address or the agent's; `None` until that is known.
     address: Option<IpAddr>,
     /// It was rejected, so it never had a container or a sandbox.
     refused: bool,
@@ -79,15 +79,15 @@ pub struct Task {
     statuses: Vec<(TaskState, Box<[u8]>)>,
     /// Updates that the metrics do not include yet, and the reason of the last one.
     uncounted: (u32, Option<Reason>),
-    /// Where the core's index of deadlines holds this task.
+    /// This task's key in the core's index of deadlines.
     pub(super) noted_deadline: Option<Timestamp>,
 }
 
 #[derive(Debug)]
 enum Phase {
-    /// Asked for, and not yet running.
+    /// Launched, but not yet running.
     Starting {
-        /// It is being stopped before it began.
+        /// Set if it is being killed before it started.
         killed: Option<Why>,
     },
     Running {
@@ -101,7 +101,7 @@ enum Phase {
         destroy_at: Option<Timestamp>,
         why: Why,
     },
-    /// A custom executor has it, or is to have it.
+    /// It is assigned to a custom executor, or queued for one.
     Hosted,
     Ended,
 }
@@ -111,15 +111,15 @@ enum Phase {
 pub(super) enum Why {
     Asked,
     MaxCompletionTime,
-    /// The agent leaves for good and takes its tasks along.
+    /// The agent is shutting down permanently and kills its tasks.
     AgentStops,
     /// Its health check failed too often.
     Unhealthy,
     /// Another task of its group failed or was killed.
     Group,
-    /// Its framework ended the executor that it belongs to.
+    /// Its framework shut down its executor.
     ExecutorShutdown,
-    /// Its revocable cpus were taken back.
+    /// Its revocable cpus were revoked.
     Evicted,
     /// A probe or hook of its lifecycle failed. It may be restarted.
     ProbeFailed,
@@ -127,7 +127,7 @@ pub(super) enum Why {
     MainTasksEnded,
 }
 
-/// An order to kill.
+/// A request to kill a task.
 #[derive(Debug)]
 pub(super) struct Kill {
     pub(super) grace: Duration,
@@ -145,7 +145,7 @@ pub(super) fn grace(policy: Option<&mesos::KillPolicy>) -> Option<Duration> {
 }
 
 impl Task {
-    /// A task whose container is being made.
+    /// A task whose container is being created.
     pub(super) fn starting(
         agent: &AgentId,
         framework: &FrameworkId,
@@ -156,7 +156,7 @@ impl Task {
         Self {
             agent: agent.clone(),
             framework: framework.clone(),
-            // A task whose checks make no sense was refused, and is not checked.
+            // A task with invalid checks was rejected, and is not checked.
             checks: check::checks(&info).unwrap_or_default(),
             lifecycle: None,
             healthy: None,
@@ -182,7 +182,7 @@ impl Task {
         }
     }
 
-    /// A task that cannot be taken on; all that is left to do is to say so.
+    /// A rejected task, which exists only to send its terminal update.
     pub(super) fn refused(
         now: Timestamp,
         (agent, framework): (&AgentId, &FrameworkId),
@@ -203,12 +203,12 @@ impl Task {
         task
     }
 
-    /// Whether [`Self::progress`] is to be written down; once for each change.
+    /// Whether [`Self::progress`] must be checkpointed. Returns true once for each change.
     pub(super) const fn take_changed(&mut self) -> bool {
         std::mem::replace(&mut self.changed, false)
     }
 
-    /// Its progress says no more than that it was taken on, which its checkpoint says already.
+    /// Whether it has made no progress since its launch, which its checkpoint already records.
     pub(super) fn is_untouched(&self) -> bool {
         let begun = match (&self.phase, &self.host) {
             (Phase::Starting { killed: None }, _) => self.was_attempted() || self.has_reported(),
@@ -230,12 +230,12 @@ impl Task {
         &self.container
     }
 
-    /// Nothing was heard of its container in this run.
+    /// Whether its container has not been reported in this run yet.
     pub(super) const fn is_recovering(&self) -> bool {
         self.recovering
     }
 
-    /// It was never begun and may be, elsewhere than in its first container.
+    /// Whether it never started and may be launched in a new container.
     pub(super) const fn may_relaunch(&self) -> bool {
         matches!(self.phase, Phase::Starting { killed: None })
             && !self.has_lifecycle()
@@ -244,7 +244,7 @@ impl Task {
             && self.n_relaunches < RELAUNCHES_MAX
     }
 
-    /// It is begun anew in another container.
+    /// Moves it to a new container.
     pub(super) fn relaunch(&mut self, agent: &AgentId, container: ContainerId) {
         self.agent = agent.clone();
         self.container = container;
@@ -252,7 +252,7 @@ impl Task {
         self.recovering = false;
     }
 
-    /// Repeats what an earlier run may have ordered in vain.
+    /// Repeats the kill requests that an earlier run may not have delivered.
     pub(super) fn order_again(&self, effects: &mut Vec<Effect>) {
         let container = || self.container.clone();
         match self.phase {
@@ -277,7 +277,7 @@ impl Task {
         &self.resources
     }
 
-    /// `free` and its own resources: what its launch can be planned against again.
+    /// `free` plus its own resources: the amount against which its launch can be planned again.
     pub(super) fn room(&self, free: &Resources) -> Resources {
         free.plus(&self.requested().unshared())
     }
@@ -330,7 +330,7 @@ impl Task {
         self.forgotten
     }
 
-    /// Nothing runs and nothing is left to say.
+    /// Whether it has terminated and has no pending updates.
     pub(super) fn is_over(&self) -> bool {
         matches!(self.phase, Phase::Ended) && self.pending.is_empty()
     }
@@ -339,7 +339,7 @@ impl Task {
         grace(self.info.kill_policy.as_ref())
     }
 
-    /// For a registration.
+    /// Its entry in the agent's registration.
     pub(super) fn record(&self) -> allot::TaskRecord {
         let info = &self.info;
         let executor = info.executor.as_ref().map(|executor| {
@@ -369,7 +369,7 @@ impl Task {
         }
     }
 
-    /// Orders a kill. Repeated orders can only shorten the wait for SIGKILL.
+    /// Requests a kill. Repeated requests can only shorten the wait for SIGKILL.
     pub(super) fn kill(
         &mut self,
         now: Timestamp,
@@ -409,12 +409,12 @@ impl Task {
                     self.changed = true;
                 }
             }
-            // Its executor is asked, see `executors`.
+            // The kill is forwarded to its executor; see `executors`.
             Phase::Hosted | Phase::Ended => {}
         }
     }
 
-    /// The agent stops: end at once.
+    /// Kills the task immediately because the agent is stopping.
     pub(super) fn end_with_agent(&mut self, effects: &mut Vec<Effect>) {
         match &mut self.phase {
             Phase::Starting { killed } => {
@@ -435,14 +435,14 @@ impl Task {
                     *why = Why::AgentStops;
                 }
             }
-            // It ends with its executor.
+            // It terminates with its executor.
             Phase::Hosted | Phase::Ended => return,
         }
         self.changed = true;
         effects.push(Effect::Destroy(self.container.clone()));
     }
 
-    /// The framework is gone for good: end quickly and say nothing more.
+    /// Kills the task immediately and drops its updates, because its framework was removed.
     pub(super) fn forget(&mut self, effects: &mut Vec<Effect>) {
         self.forgotten = true;
         self.changed = true;
@@ -466,13 +466,14 @@ impl Task {
                 checker.resume(now);
             }
             self.resume_probing(now);
-            // The earlier run was holding it back.
+            // The earlier run was delaying the TASK_RUNNING update.
             if matches!(self.host, Host::Alone) && self.state != TaskState::TaskRunning {
                 self.announce(now, random);
             }
         }
         let Phase::Starting { killed: None } = self.phase else {
-            // It began while being stopped, and its end follows; or this is known already.
+            // Either it started while being killed and its exit will follow, or its start is
+            // already known.
             return;
         };
         for checker in &mut self.checks {
@@ -492,8 +493,7 @@ impl Task {
         }
     }
 
-    /// Something that it needs is on its way. Says so as soon as the framework has heard the last
-    /// news.
+    /// Reports progress in preparing its container, if all earlier updates have been acknowledged.
     pub(super) fn on_preparing(&mut self, now: Timestamp, message: String, random: &mut Random) {
         if self.has_lifecycle() {
             return self.note_waiting(message);
@@ -517,7 +517,7 @@ impl Task {
         self.push(status);
     }
 
-    /// Something came of a probe; `order` is how to kill it if that was once too often.
+    /// Handles a probe result. `order` is used to kill the task if it has failed too often.
     pub(super) fn on_probed(
         &mut self,
         now: Timestamp,
@@ -549,8 +549,8 @@ impl Task {
         let mut status = self.status(now, TaskState::TaskRunning, random);
         status.reason = Some(reason.into());
         status.message = message;
-        // One that did not go out yet says less than this one: a framework that is away finds a
-        // short list when it is back.
+        // This update supersedes an unsent one, which keeps the queue short for a disconnected
+        // framework.
         let replaces = self.pending.len() > 1
             && self.pending.back().is_some_and(|last| {
                 last.state() == TaskState::TaskRunning && last.reason == status.reason
@@ -564,7 +564,8 @@ impl Task {
         }
     }
 
-    /// The container is gone. The state that tells how; `gone` is the one that tells of loss.
+    /// Handles the termination of its container and returns its terminal state. `gone` is the state
+    /// for a lost task.
     pub(super) fn on_ended(
         &mut self,
         now: Timestamp,
@@ -604,8 +605,8 @@ impl Task {
         state
     }
 
-    /// Does what is due: the next update, SIGKILL after the grace period, the end of a task that
-    /// took too long.
+    /// Performs the work that is due: the next update, SIGKILL after the grace period, or killing a
+    /// task that exceeded its time limit.
     pub(super) fn act_on_time(
         &mut self,
         now: Timestamp,

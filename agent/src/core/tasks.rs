@@ -1,5 +1,5 @@
-//! The life of tasks from the order to launch them to the last acknowledgement: what changes in
-//! one is [`super::task`]'s, what that means for the agent's books is here.
+//! The agent's handling of tasks from launch to the last acknowledgement. [`super::task`] has the
+//! state changes of one task; this module applies them to the agent's state.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -46,7 +46,8 @@ impl Core {
                 }
             };
             if let Some(held) = self.tasks.get(&(framework.clone(), id.clone())) {
-                // Started at most once: whoever asked hears of the task that is here.
+                // A task is started at most once. The framework receives the updates of the
+                // existing task.
                 step.then.push(Effect::Warn(format!(
                     "framework {framework} launched task {id} again, which is {} on this agent; \
                      ids must not be reused before the terminal update is acknowledged",
@@ -109,7 +110,7 @@ impl Core {
         }
     }
 
-    /// Starts a task in a container of its own.
+    /// Starts a task in its own container.
     fn launch_alone(
         &mut self,
         now: Timestamp,
@@ -132,7 +133,7 @@ impl Core {
             Err(refusal) => return self.refuse(now, from, (id, info), &refusal, step),
         };
         let key = (from.framework.clone(), id);
-        // Shared volumes stay for the others.
+        // Shared volumes stay available to other tasks.
         self.free.subtract(&launch.resources.unshared());
         self.containers.insert(container.clone(), key.clone());
         let resources = launch.resources.clone();
@@ -164,7 +165,7 @@ impl Core {
         }
     }
 
-    /// Says why a task is not started.
+    /// Rejects a task with a terminal update that gives the reason.
     pub(super) fn refuse(
         &mut self,
         now: Timestamp,
@@ -181,7 +182,7 @@ impl Core {
         self.take_on(now, (from.framework.clone(), id), task, step);
     }
 
-    /// Enters a task in the books.
+    /// Adds a task to the agent's state and checkpoints it.
     pub(super) fn take_on(&mut self, now: Timestamp, key: Key, mut task: Task, step: &mut Step) {
         task.assume_address(self.settings.ip);
         step.persist.push(Record::Task(task.checkpoint()));
@@ -216,7 +217,7 @@ impl Core {
         self.settle(now, &key, step);
     }
 
-    /// Says what a task waits for that has not begun.
+    /// Reports the preparation progress of a task that has not started.
     pub(super) fn on_preparing(
         &mut self,
         now: Timestamp,
@@ -412,8 +413,8 @@ impl Core {
         }
     }
 
-    /// Lets a task that changed do what is due, notes when it is due again, and drops it once
-    /// nothing runs and nothing is left to say.
+    /// Runs a changed task's due work and updates its deadline. Drops the task once it has
+    /// terminated and has no pending updates.
     pub(super) fn settle(&mut self, now: Timestamp, key: &Key, step: &mut Step) {
         let online = self.session.current_registered();
         let tells_killing = self.tells_killing(&key.0);

@@ -1,9 +1,9 @@
-//! What becomes of this agent's resources at run time: reservations, and volumes that outlive the
-//! tasks that use them.
+//! Run-time changes to this agent's resources: reservations, and volumes that outlive the tasks
+//! that use them.
 //!
-//! The master decides, and the agent keeps it durably: what it has is in the checkpoint and in
-//! every registration. A volume is a directory below the work directory or the root of a PATH disk,
-//! or the root of a MOUNT disk itself.
+//! The master decides, and the agent persists the result: its total resources are in the checkpoint
+//! and in every registration. A volume is a directory below the work directory or the root of a
+//! PATH disk, or the root of a MOUNT disk itself.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -22,7 +22,7 @@ pub struct Mounted {
     /// Its directory: relative to the work directory, or absolute on a PATH or MOUNT disk. Only the
     /// root of a MOUNT disk ends with a slash.
     pub folder: String,
-    /// Where the task finds it, relative to its sandbox.
+    /// Its path in the task, relative to the sandbox.
     pub path: String,
     /// It cannot be changed through this mount.
     pub read_only: bool,
@@ -54,9 +54,9 @@ pub(crate) fn is_mount_root(directory: &Path) -> bool {
     directory.as_os_str().as_encoded_bytes().ends_with(b"/")
 }
 
-/// Where a volume lies, as in [`Mounted::folder`]; Mesos lays them out so.
+/// A volume's directory, as in [`Mounted::folder`]. The layout is Mesos'.
 pub(crate) fn folder(lot: &Lot, volume: &PersistentVolume) -> String {
-    // Roles hold no spaces, so `eng/web` and `eng web` cannot be mixed up.
+    // Role names contain no spaces, so `eng/web` and `eng web` cannot be confused.
     let role = lot.reserved_for().map_or("*", |role| role.as_str());
     let below = format!("volumes/roles/{}/{}", role.replace('/', " "), volume.id);
     match lot.disk_source() {
@@ -66,10 +66,10 @@ pub(crate) fn folder(lot: &Lot, volume: &PersistentVolume) -> String {
     }
 }
 
-/// The volumes that a task uses.
+/// The persistent volumes that a task uses.
 ///
 /// # Errors
-/// What this agent cannot do, to follow "asks for".
+/// The unsupported request, as a clause that follows "asks for".
 pub(super) fn mounted(resources: &Resources) -> Result<Vec<Mounted>, PersistentMountError> {
     let mut mounted = Vec::new();
     for (lot, volume) in resources.volumes() {
@@ -85,10 +85,11 @@ pub(super) fn mounted(resources: &Resources) -> Result<Vec<Mounted>, PersistentM
     Ok(mounted)
 }
 
-/// The persistent volume that lies at `path` of a sandbox.
+/// The persistent volume at `path` of a sandbox.
 ///
 /// # Errors
-/// The path leads into one, where a task may have put a link to anywhere; to follow "asks for".
+/// The path leads into a volume, where a task may have put a symlink to anywhere. The message
+/// follows "asks for".
 fn named<'a>(
     path: &str,
     persistent: &'a [Mounted],
@@ -110,13 +111,14 @@ fn plain(path: &str) -> PathBuf {
     parts.filter(|part| *part != Component::CurDir).collect()
 }
 
-/// Folders of the sandbox that a task wants at another place too are the persistent volumes that lie
-/// there: Marathon's apps give one an absolute path so. Under an image, where volumes are no links,
-/// they also hold those that lie below. A named volume is the persistent volume of its name, if there
-/// is one.
+/// Resolves volumes whose source is a sandbox path to the persistent volumes at that path.
+/// Marathon's apps give a persistent volume an absolute path in this way.
+///
+/// Under an image, where volumes are not symlinks, the persistent volumes below such a path are
+/// mounted too. A named volume resolves to the persistent volume of its name, if there is one.
 ///
 /// # Errors
-/// What the task cannot have, to follow "asks for".
+/// The invalid request, as a clause that follows "asks for".
 pub(super) fn put_again(
     volumes: &mut Vec<Volume>,
     (persistent, has_image): (&[Mounted], bool),
@@ -156,11 +158,11 @@ pub(super) fn put_again(
     Ok(())
 }
 
-/// The volumes of a default executor, which a task of its group mounts by their places in the
-/// executor's sandbox, become the task's own.
+/// Gives a task of a group the default executor's persistent volumes that it mounts by their paths
+/// in the executor's sandbox.
 ///
 /// # Errors
-/// What the task cannot have, to follow "asks for".
+/// The invalid request, as a clause that follows "asks for".
 pub(super) fn lend(
     launch: &mut Launch,
     executors: &[Mounted],
@@ -198,10 +200,10 @@ impl Launch {
         volumes.any(|(lot, own)| lot.is_shared() && work_dir.join(folder(lot, own)) == directory)
     }
 
-    /// Has its persistent volumes mounted instead of linked into the sandbox.
+    /// Mounts its persistent volumes instead of linking them into the sandbox.
     ///
     /// # Errors
-    /// What the task cannot have, to follow "asks for".
+    /// The invalid request, as a clause that follows "asks for".
     pub(crate) fn mount_volumes(&mut self, work_dir: &str) -> Result<(), ConfinementError> {
         let linked = std::mem::take(&mut self.volumes);
         put_again(&mut self.confinement.volumes, (&linked, true), work_dir)?;

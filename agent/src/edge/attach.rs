@@ -1,7 +1,7 @@
-//! Typing into the terminal that a task was started with, and seeing what it says.
+//! Attaches to the terminal that a task was started with, for input and output.
 //!
-//! What it says its init writes to `stdout` in its sandbox, and that is where everybody reads it
-//! from: many may watch, and nobody who does holds the task up.
+//! The task's init writes the terminal's output to `stdout` in the sandbox, and all clients read it
+//! from there. Many clients can watch, and none of them can block the task.
 
 use std::time::Duration;
 
@@ -16,13 +16,14 @@ use super::query::{Beside, Query};
 use crate::containerizer::supervisor::exec::SessionInput;
 use crate::core::Attachable;
 
-/// Chunks that may wait for a slow watcher.
+/// How many chunks may be queued for a slow client.
 const CHUNKS_WAITING: usize = 4;
-/// How late at most something typed is seen: soon enough for people.
+/// The polling intervals, which bound the delay of an echo. They are short enough for interactive
+/// use.
 const PACE: ExponentialBackoff =
     ExponentialBackoff::new(Duration::from_millis(5), Duration::from_millis(20));
 
-/// From when on somebody sees what a task says.
+/// The point from which a client receives the task's output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Since {
     Start,
@@ -33,12 +34,12 @@ pub(super) enum Since {
 #[derive(Debug)]
 pub(super) struct Attached {
     pub(super) input: SessionInput,
-    /// What it says, until the task has ended.
+    /// The terminal's output, until the task has ended.
     pub(super) output: mpsc::Receiver<Result<SandboxChunk, Status>>,
 }
 
 impl ExecService {
-    /// Attaches to the terminal of a task that runs.
+    /// Attaches to the terminal of a running task.
     pub(super) async fn attach_to(&self, beside: Beside, since: Since) -> Result<Attached, Status> {
         let task = self.terminal(beside).await?;
         let input = self.attach_input_to(&task).await?;
@@ -56,13 +57,13 @@ impl ExecService {
         answer.await.map_err(|_| stopping())?.map_err(refused)
     }
 
-    /// Where it reads what is typed.
+    /// Opens the input of the task's terminal.
     pub(super) async fn attach_input_to(&self, task: &Attachable) -> Result<SessionInput, Status> {
         let attached = self.sessions.attach(task.container.clone()).await;
         attached.map_err(|error| Status::failed_precondition(error.to_string()))
     }
 
-    /// Resolves when nothing of it runs any more, or the agent stops.
+    /// Resolves when the task has no processes left, or the agent stops.
     pub(super) async fn end_of(&self, task: Attachable) {
         let (reply, answer) = oneshot::channel();
         let query = Query::Ended {
@@ -74,7 +75,7 @@ impl ExecService {
         let _ = answer.await;
     }
 
-    /// What it says.
+    /// Streams the output of the task's terminal.
     pub(super) async fn watch(
         &self,
         task: Attachable,

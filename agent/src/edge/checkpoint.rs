@@ -1,14 +1,14 @@
-//! The checkpoint on disk: a log of records, each guarded by a checksum, begun anew from a
-//! snapshot when it has grown.
+//! The checkpoint on disk: a log of checksummed records, compacted into a snapshot when it has
+//! grown.
 //!
-//! `meta/checkpoint/N.log` holds a header and records; the file of the highest number counts.
-//! A fresh one is written beside it, made durable and only then given its name, so there is
-//! always a whole one. What cannot be read in it is skipped, reported and set aside with the
-//! file: damage costs the records that it hit and never the start of the agent.
+//! `meta/checkpoint/N.log` holds a header and records; the file with the highest number is current.
+//! A new file is written under a temporary name, synced and only then renamed, so a complete file
+//! always exists. Unreadable parts are skipped and reported, and the file is set aside. Corruption
+//! loses the affected records but never prevents the agent from starting.
 //!
-//! A record is written before anything that depends on it is done, which guards against the end
-//! of this process at any instant. Those that must outlast a loss of power are forced to the disk
-//! as well ([`crate::core::outlasts_power`]).
+//! A record is written before any action that depends on it, so this process may crash at any
+//! instant. Records that must survive a power loss are also synced to disk
+//! ([`crate::core::outlasts_power`]).
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -24,18 +24,18 @@ use crate::core::{Checkpoint, Record};
 
 const FOLDER: &str = "meta/checkpoint";
 const SET_ASIDE: &str = "meta/set-aside";
-/// The first bytes of a file: what it is, and the version of its framing. Records are protobuf
+/// The first bytes of a file: a magic string and the version of the framing. Records are protobuf
 /// and may gain fields and kinds under the same version.
 const HEADER: &[u8; 12] = b"ALLOTCKP\x01\0\0\0";
-/// The first bytes of a record, by which reading goes on behind damage.
+/// The first bytes of a record, used to resynchronize after corrupt data.
 const MARK: [u8; 4] = [0xa1, 0x10, 0x7e, 0xc0];
-/// Mark, length of the body and checksum of both.
+/// The length of a record's header: marker, body length, and checksum of the length and the body.
 const FRAME_LEN: usize = 12;
-/// So much may be appended before the log is begun anew, or as much as the snapshot took where
-/// that is more. Room for it is reserved, so that a full disk does not stop a log halfway.
+/// How many bytes may be appended before the log is compacted, or the snapshot's size if that is
+/// larger. The space is preallocated, so that a full disk does not stop a log halfway.
 const GROWTH_MAX: u64 = 16 << 20;
 
-/// The log while this agent appends to it.
+/// The checkpoint log that this agent appends to.
 #[derive(Debug)]
 pub(super) struct Log {
     folder: PathBuf,
@@ -43,21 +43,21 @@ pub(super) struct Log {
     file: Arc<File>,
     len: u64,
     snapshot_len: u64,
-    /// Encoded records, kept for their memory.
+    /// The buffer for encoding records, kept to reuse its allocation.
     buffer: Vec<u8>,
 }
 
-/// What an earlier run left.
+/// The checkpoint left by an earlier agent process.
 #[derive(Debug, Default)]
 pub(super) struct Found {
     pub(super) checkpoint: Checkpoint,
-    /// What could not be read or understood, one sentence each.
+    /// One message for each part that could not be read or decoded.
     pub(super) damage: Vec<String>,
-    /// The numbers of the files there.
+    /// The numbers of the existing log files.
     numbers: Vec<u64>,
 }
 
-/// Reads what an earlier run left below the work folder.
+/// Reads the checkpoint that an earlier agent process left in the work directory.
 pub(super) fn read(work_dir: &Path) -> io::Result<Found> {
     let folder = work_dir.join(FOLDER);
     let mut found = Found::default();
@@ -75,8 +75,8 @@ pub(super) fn read(work_dir: &Path) -> io::Result<Found> {
         Err(error) => return Err(error),
     }
     found.numbers.sort_unstable();
-    // Usually one. A second is left by an end between naming a new one and removing the old one;
-    // the older counts where nothing of the newer can be read.
+    // There is usually one file. A crash between renaming a new file and removing the old one
+    // leaves two; the older is used if nothing in the newer can be read.
     for number in found.numbers.iter().rev() {
         let file = path(&folder, *number);
         let (records, damage) = match fs::read(&file) {
@@ -100,8 +100,8 @@ pub(super) fn read(work_dir: &Path) -> io::Result<Found> {
 }
 
 impl Log {
-    /// Begins a log with a snapshot and does away with what was `found`; that goes to
-    /// `meta/set-aside` where it was damaged.
+    /// Creates a log that starts with a snapshot, and removes the files that were `found`. If they
+    /// were corrupt, they are moved to `meta/set-aside` instead.
     pub(super) fn begin(work_dir: &Path, found: &Found, snapshot: &[Record]) -> io::Result<Self> {
         let folder = work_dir.join(FOLDER);
         fs::create_dir_all(&folder)?;
@@ -137,7 +137,7 @@ impl Log {
         file.write_all(&buffer)?;
         let len = buffer.len() as u64;
         let reserved = i64::try_from(len + GROWTH_MAX.max(len)).unwrap_or(i64::MAX);
-        // Where a file system cannot reserve room, a full disk is met later.
+        // If the file system cannot preallocate, a full disk is detected later.
         let _ = fallocate(&file, FallocateFlags::FALLOC_FL_KEEP_SIZE, 0, reserved);
         file.sync_all()?;
         fs::rename(&fresh, &name)?;
@@ -152,7 +152,7 @@ impl Log {
         })
     }
 
-    /// Appends records: all of them are there afterwards, or none.
+    /// Appends either all of the records or none.
     pub(super) fn append(&mut self, records: &[Record]) -> io::Result<()> {
         self.buffer.clear();
         for record in records {
@@ -160,7 +160,7 @@ impl Log {
         }
         let written = self.file.write_all_at(&self.buffer, self.len);
         if let Err(error) = written {
-            // What is half there must not stand before what comes next.
+            // A partial write must not precede later records.
             self.file.set_len(self.len)?;
             return Err(error);
         }
@@ -168,17 +168,17 @@ impl Log {
         Ok(())
     }
 
-    /// The file, to force it to the disk.
+    /// The file, for syncing it to disk.
     pub(super) fn file(&self) -> Arc<File> {
         Arc::clone(&self.file)
     }
 
-    /// Whether it is time for a snapshot.
+    /// Whether the log has grown enough to be compacted.
     pub(super) fn is_long(&self) -> bool {
         self.len - self.snapshot_len > GROWTH_MAX.max(self.snapshot_len)
     }
 
-    /// Goes on in a fresh file that begins with a snapshot.
+    /// Continues in a new file that starts with a snapshot.
     pub(super) fn restart(&mut self, snapshot: &[Record]) -> io::Result<()> {
         let buffer = std::mem::take(&mut self.buffer);
         let fresh = Self::write(self.folder.clone(), self.number + 1, snapshot, buffer)?;
@@ -194,7 +194,7 @@ fn path(folder: &Path, number: u64) -> PathBuf {
 fn put(record: &Record, out: &mut Vec<u8>) {
     let start = out.len();
     out.extend_from_slice(&[0; FRAME_LEN]);
-    // The kinds of a record encode as the message that holds them.
+    // A record variant encodes as the message that contains it.
     record.encode(out);
     // Far below 4 GiB: it came in messages of at most 16 MiB.
     let len = u32::try_from(out.len() - start - FRAME_LEN).unwrap_or(u32::MAX);
@@ -213,7 +213,7 @@ fn checksum(len: &[u8], body: &[u8]) -> u32 {
     sum.finalize()
 }
 
-/// The records of a file and what is wrong with it.
+/// Returns the records of a file and descriptions of its corrupt parts.
 fn decode(bytes: &[u8]) -> (Vec<Record>, Vec<String>) {
     let mut damage = Vec::new();
     let mut at = HEADER.len();
@@ -253,7 +253,7 @@ fn decode(bytes: &[u8]) -> (Vec<Record>, Vec<String>) {
     (records, damage)
 }
 
-/// The body of the record at the start of `bytes` and the length of the whole.
+/// The body of the record at the start of `bytes`, and the record's total length.
 fn frame(bytes: &[u8]) -> Option<(&[u8], usize)> {
     let (mark, rest) = bytes.split_first_chunk::<4>()?;
     if *mark != MARK {
@@ -356,7 +356,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         Log::begin(folder.path(), &Found::default(), &[over("a")]).unwrap();
         let logs = folder.path().join(FOLDER);
-        // Not yet named, and named without anything in it.
+        // One file that was not renamed yet, and one that was renamed but is empty.
         fs::write(logs.join("1.new"), "half").unwrap();
         assert!(read(folder.path()).unwrap().damage.is_empty());
         fs::write(path(&logs, 1), "").unwrap();

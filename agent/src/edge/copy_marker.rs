@@ -28,7 +28,8 @@ pub enum CopyMarkerError {
     Marked { message: String, marker: PathBuf },
 }
 
-/// Fails if `input` is such a rejection. It blocks then, and the agent must exit.
+/// Writes the marker and fails if `input` is such a rejection. In that case it blocks, and the
+/// agent must exit.
 pub(super) fn on_input(work_dir: &Path, input: &Input) -> Result<(), CopyMarkerError> {
     if let Input::Master { message, .. } = input
         && let Some(Message::Rejected(rejected)) = &message.message

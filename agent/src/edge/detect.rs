@@ -1,4 +1,4 @@
-//! What this machine has and is called.
+//! Detects this machine's resources and identity.
 
 use std::fs;
 use std::path::Path;
@@ -6,12 +6,12 @@ use std::path::Path;
 use allotment_types::{Fixed, Name, Ranges, Resources};
 use nix::sys::statvfs::statvfs;
 
-/// Ports that are offered unless told otherwise, as in Mesos.
+/// The ports that are offered by default, as in Mesos.
 const PORTS: (u64, u64) = (31_000, 32_000);
 const MIB: u64 = 1 << 20;
 
-/// Everything there is to offer, keeping a part for the system, as Mesos does: 1 GiB of memory
-/// and 5 GiB of disk, or half where there is less than twice that.
+/// The machine's resources, less a share for the system, as in Mesos: 1 GiB of memory and 5 GiB of
+/// disk, or half if there is less than twice that.
 pub(super) fn resources(work_dir: &Path) -> Resources {
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let memory = memory_bytes();
@@ -43,16 +43,16 @@ pub(super) fn memory_bytes() -> u64 {
     })
 }
 
-/// How much of the disk below a folder is in use; `None` where it cannot be told.
+/// The used fraction of the file system that holds a directory; `None` if it cannot be determined.
 pub(super) fn disk_used_permille(folder: &Path) -> Option<u32> {
     let stat = statvfs(folder).ok()?;
-    // As `df` counts: what is reserved for the system is neither used nor to be had.
+    // As in `df`, blocks reserved for the system count as neither used nor available.
     let used = stat.blocks().checked_sub(stat.blocks_free())?;
     let all = used.saturating_add(stat.blocks_available());
     u32::try_from(used.saturating_mul(1000).checked_div(all)?).ok()
 }
 
-/// The machine's own name.
+/// The machine's hostname.
 pub(super) fn hostname() -> String {
     nix::unistd::gethostname()
         .ok()
@@ -61,16 +61,18 @@ pub(super) fn hostname() -> String {
         .unwrap_or_else(|| "localhost".to_owned())
 }
 
-/// Changes with every boot.
+/// An id that changes with every boot.
 pub(super) fn boot_id() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id")
         .map(|id| id.trim().to_owned())
         .unwrap_or_default()
 }
 
-/// What every task finds in its environment: our own search path with this program's folder at
-/// its end, so that tasks can call it, and what programs need to write text well. Nothing else of
-/// ours: it may be secret.
+/// The base environment of every task.
+///
+/// It has the agent's search path with this program's directory appended, so that tasks can run it,
+/// and the locale and time zone. The agent's other variables are withheld because they may be
+/// secret.
 pub(super) fn environment() -> Vec<(String, String)> {
     let mut path = std::env::var("PATH")
         .ok()

@@ -1,8 +1,9 @@
-//! The loop that owns the core: facts in, one write for many steps, effects in order.
+//! The event loop that owns the core: it batches inputs, writes once for many steps and performs
+//! effects in order.
 //!
-//! [`Driver::run`] waits for what comes next; a [`turn`](Driver::turn) steps the core, lets it
-//! [`persist`](Driver::persist) and then [`perform`](Driver::perform)s. Questions are answered in
-//! between ([`super::query`]).
+//! [`Driver::run`] waits for the next input. A [`turn`](Driver::turn) steps the core, calls
+//! [`persist`](Driver::persist) and then [`perform`](Driver::perform). Queries are answered between
+//! turns ([`super::query`]).
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -36,14 +37,14 @@ use crate::containerizer::supervisor::sandbox::{destroy_volume, make_volume, rem
 use crate::core::{Core, Effect, Input, Probe, Record, outlasts_power};
 use crate::outcomes::Outcomes;
 
-/// How many queued facts one turn takes in before it writes and acts.
+/// How many queued inputs one turn processes before it writes and performs effects.
 const BATCH_LEN: usize = 256;
 /// A longer turn is logged.
 const TURN_MAX: Duration = Duration::from_millis(200);
-/// How soon a write to a full disk is tried again.
+/// The delay before a write to a full disk is retried.
 const FULL_WAIT: Duration = Duration::from_secs(1);
 
-/// The loop's belongings.
+/// The state of the event loop.
 #[derive(Debug)]
 pub(super) struct Driver {
     pub(super) core: Core,
@@ -51,7 +52,7 @@ pub(super) struct Driver {
     pub(super) masters: Vec<String>,
     pub(super) work_dir: PathBuf,
     pub(super) boot_id: String,
-    /// Where records go.
+    /// The checkpoint log.
     pub(super) log: Log,
     pub(super) inputs: mpsc::Sender<Input>,
     /// Sandboxes to delete. Unbounded, but never longer than there are sandboxes on the disk.
@@ -62,18 +63,18 @@ pub(super) struct Driver {
     pub(super) host: watch::Receiver<HostReport>,
     pub(super) provisioner: Provisioner,
     pub(super) waiting: BTreeMap<(FrameworkId, TaskId), Vec<oneshot::Sender<()>>>,
-    /// Who waits for nested containers.
+    /// Requests that wait for nested containers.
     pub(super) watchers: Vec<Watcher>,
     pub(super) held: Held,
-    /// Who orders something of nested containers.
+    /// The source of commands for nested containers.
     pub(super) nested: NestedService,
-    /// Who of the custom executors is connected.
+    /// The connections of custom executors.
     pub(super) executors: ExecutorService,
 }
 
 impl Driver {
-    /// Performs what recovery asked for and runs until the core has stopped. Returns the reason
-    /// if the agent left the cluster without being told to; the error says why it failed.
+    /// Performs the effects of recovery and runs until the core has stopped. Returns the reason if
+    /// the agent left the cluster without being asked to; the error explains a failure.
     pub(super) async fn run(
         mut self,
         recovered: Vec<Effect>,
@@ -134,7 +135,7 @@ impl Driver {
         ended.map(|()| removal.or_else(|| self.core.departure().map(RunError::from)))
     }
 
-    /// Takes in a batch; true when the core has stopped.
+    /// Processes a batch of inputs. Returns true when the core has stopped.
     async fn turn(&mut self, batch: &mut Vec<Input>) -> Result<bool, EventLoopError> {
         let mut all = Effects::none();
         for input in batch.drain(..) {
@@ -159,8 +160,8 @@ impl Driver {
         Ok(stopped)
     }
 
-    /// Writes records down; returns once they outlast this process. Those that must outlast a
-    /// loss of power too wait for a sync.
+    /// Appends records to the checkpoint and returns once they would survive a crash of this
+    /// process. Records that must also survive a power loss wait for a sync.
     async fn persist(&mut self, records: Vec<Record>) -> Result<(), EventLoopError> {
         if records.is_empty() {
             return Ok(());
@@ -173,7 +174,7 @@ impl Driver {
             ) {
                 return Err(self.cannot_write(error));
             }
-            // Nothing may be done or told before it is written down. Tasks go on meanwhile.
+            // Nothing may be done or sent before it is persisted. Tasks keep running meanwhile.
             tracing::error!(
                 work_dir = %self.work_dir.display(),
                 %error,
@@ -187,13 +188,13 @@ impl Driver {
         if self.log.is_long()
             && let Err(error) = self.log.restart(&self.core.snapshot())
         {
-            // The long one is whole; it only takes longer to read.
+            // The current log is intact; it only takes longer to read.
             tracing::warn!(%error, "cannot start a new checkpoint file");
         }
         Ok(())
     }
 
-    /// Does one thing; true when that was the last, for the core has stopped.
+    /// Performs one effect. Returns true if the core has stopped.
     async fn perform(&mut self, effect: Effect) -> bool {
         match effect {
             Effect::Connect { session, master } => {
@@ -251,7 +252,7 @@ impl Driver {
             Effect::AnswerNested { number, answer } => self.nested.answer(number, answer),
             Effect::RemoveNestedSandbox { sandbox, nesting } => {
                 let nested = NestedSandbox::of(&self.work_dir, &sandbox, &nesting);
-                // Awaited, because another of its name may start next.
+                // Awaited, because another container of the same name may start next.
                 if let Ok(Err(error)) = spawn_blocking(move || nested.remove()).await {
                     tracing::warn!(%sandbox, %error, "cannot remove the sandbox of a nested container");
                 }
@@ -310,8 +311,8 @@ impl Driver {
         false
     }
 
-    /// Does what waited for the sync that has ended, and begins the next; true when the core has
-    /// stopped.
+    /// Performs the effects that waited for the completed sync, and starts the next sync. Returns
+    /// true when the core has stopped.
     async fn go_on(&mut self, synced: std::io::Result<()>) -> Result<bool, EventLoopError> {
         synced.map_err(|error| self.cannot_write(error))?;
         let mut stopped = false;
@@ -322,7 +323,8 @@ impl Driver {
         Ok(stopped)
     }
 
-    /// A second copy of the agent's id, without which every task here would be a stranger's.
+    /// Persists a second copy of the agent's id. Without the id, every task here would appear to
+    /// belong to another agent.
     async fn remember(&self, records: &[Record]) -> Result<(), EventLoopError> {
         let id = records.iter().rev().find_map(|record| match record {
             Record::Agent(agent) => Some(agent.agent_id.as_ref()),
@@ -378,8 +380,8 @@ impl Driver {
             if let Some(link) = self.link.take() {
                 link.cut();
             }
-            // A cut link says nothing any more, so its end is told in its stead. The queue may
-            // be full and we are its only reader: not from this task.
+            // An aborted link reports nothing more, so its disconnection is reported here. That
+            // needs another task: the queue may be full, and this task is its only reader.
             let inputs = self.inputs.clone();
             tokio::spawn(async move {
                 let _ = inputs.send(Input::Disconnected { session }).await;

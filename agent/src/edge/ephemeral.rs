@@ -1,7 +1,7 @@
 //! The work directory of an ephemeral agent, which is deleted when the agent exits.
 //!
-//! A marker file says that the directory holds nothing else of value. It is locked while the agent
-//! runs, so that a second agent neither uses nor deletes the directory.
+//! A marker file indicates that the directory holds nothing else of value. It is locked while the
+//! agent runs, so that a second agent neither uses nor deletes the directory.
 
 use std::fs::{self, File, Permissions, TryLockError};
 use std::io;
@@ -76,7 +76,8 @@ impl Drop for EphemeralDir {
     }
 }
 
-/// An ordinary agent uses the directory from now on, so it must never be deleted.
+/// Removes the marker: an ordinary agent uses the directory from now on, so it must never be
+/// deleted.
 pub(super) fn unmark(work_dir: &Path) -> io::Result<()> {
     match fs::remove_file(work_dir.join(MARKER)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

@@ -1,7 +1,8 @@
-//! The Containers service: programs beside tasks, with pipes or a terminal to whoever asked.
+//! The Containers service: runs commands in tasks' containers, connected to the caller by pipes or
+//! a terminal.
 //!
-//! What nobody takes is not read: a caller that is slow slows the program, and one that is gone
-//! ends it.
+//! Output is read only as fast as the caller consumes it: a slow caller slows the command, and a
+//! disconnected caller ends it.
 
 use std::time::Duration;
 
@@ -28,11 +29,11 @@ use crate::containerizer::supervisor::exec::{
 };
 use crate::core::{Command, Launch, NoEntry};
 
-/// Chunks that may wait for a slow reader, who then holds up his own program only.
+/// How many chunks may be queued for a slow reader, which then blocks only its own command.
 const CHUNKS_WAITING: usize = 4;
 /// How many heartbeats may be missed.
 const MISSED_MAX: u32 = 4;
-/// No caller has to speak more often than this, nor less.
+/// The shortest and longest heartbeat interval that a caller may choose, in seconds.
 const HEARTBEAT: (f64, f64) = (0.1, 3600.0);
 
 /// Runs programs in the containers of one agent.
@@ -43,11 +44,11 @@ pub(super) struct ExecService {
     pub(super) nested: NestedService,
 }
 
-/// What comes out of a session: messages, and at last perhaps an error.
+/// The output of a session: messages, possibly followed by an error.
 type Chunks = mpsc::Sender<Result<ExecOutput, Status>>;
 
 impl ExecService {
-    /// What it takes to run a program beside a task.
+    /// Plans the launch of a command in a task's container.
     pub(super) async fn entrance(
         &self,
         beside: Beside,
@@ -162,7 +163,7 @@ impl Containers for ExecService {
         } else {
             Since::Now
         };
-        // Typing at a task's terminal is as good as running a command in it.
+        // Typing at a task's terminal is equivalent to running a command in it.
         let shell = ExecStart {
             argv: vec!["sh".to_owned()],
             ..ExecStart::default()
@@ -187,7 +188,7 @@ async fn may_enter(door: &AuthContext, launch: &Launch) -> Result<(), Status> {
     may_run_as(door, &user).await
 }
 
-/// Serves somebody as long as he may.
+/// Serves a caller until its permission ends.
 async fn until(pass: AccessPermit, chunks: Chunks, served: impl Future<Output = ()>) {
     tokio::select! {
         () = served => {}
@@ -240,7 +241,7 @@ fn window(size: &WireSize) -> Result<WindowSize, Status> {
     })
 }
 
-/// How long the caller may be silent.
+/// How long the caller may send nothing before the session times out.
 fn patience(heartbeat_seconds: Option<f64>) -> Result<Option<Duration>, Status> {
     let (min, max) = HEARTBEAT;
     match heartbeat_seconds {
@@ -254,7 +255,7 @@ fn patience(heartbeat_seconds: Option<f64>) -> Result<Option<Duration>, Status> 
     }
 }
 
-/// Carries bytes both ways until the program has ended or the caller is gone.
+/// Forwards bytes in both directions until the program has exited or the caller has disconnected.
 async fn serve(
     session: Session,
     inputs: Streaming<ExecInput>,
@@ -263,11 +264,11 @@ async fn serve(
 ) {
     let Session { input, output } = session;
     let fed = feed(inputs, input, patience, AtEnd::Close);
-    // Whatever made it end, the program ends too: nobody listens to it any more.
+    // However the session ends, the program ends too, because nothing reads its output any more.
     both_ways(fed, carry(output, &chunks), &chunks).await;
 }
 
-/// The same for the task itself, which goes on afterwards.
+/// Forwards bytes to and from the task's own terminal. The task keeps running afterwards.
 async fn serve_attached(
     attached: Attached,
     inputs: Streaming<ExecInput>,
@@ -279,7 +280,8 @@ async fn serve_attached(
     both_ways(fed, show(output, &chunks), &chunks).await;
 }
 
-/// Says that it begins, and goes on until either way has ended or the caller is gone.
+/// Sends the `Started` message, then runs until either direction has ended or the caller has
+/// disconnected.
 async fn both_ways(
     fed: impl Future<Output = Status>,
     shown: impl Future<Output = Option<Status>>,
@@ -299,7 +301,7 @@ async fn both_ways(
     }
 }
 
-/// Passes on what the task writes until it has ended.
+/// Forwards the task's output until the task has ended.
 async fn show(
     mut output: mpsc::Receiver<Result<SandboxChunk, Status>>,
     chunks: &Chunks,
@@ -318,12 +320,12 @@ async fn say(chunks: &Chunks, output: Output) -> Result<(), ()> {
     chunks.send(Ok(ExecOutput { output })).await.map_err(|_| ())
 }
 
-/// What a program finds when its caller has said everything.
+/// The action to take when the caller's input ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum AtEnd {
-    /// The end of its input.
+    /// Close the program's input.
     Close,
-    /// Nothing: somebody else may go on.
+    /// Leave the input open, because another client may continue.
     Leave,
 }
 
@@ -336,7 +338,7 @@ impl AtEnd {
     }
 }
 
-/// Passes on what the caller says; returns only when that makes no sense or stops.
+/// Forwards the caller's input. Returns only on an invalid message, a stream error or a timeout.
 async fn feed(
     mut inputs: Streaming<ExecInput>,
     mut input: SessionInput,
@@ -357,7 +359,7 @@ async fn feed(
         };
         match message {
             Ok(Some(message)) => match message.input {
-                // What the program does not read any more is gone, as in a shell's pipe.
+                // Input that the program no longer reads is discarded, as in a shell pipe.
                 Some(Input::Stdin(bytes)) => drop(input.write_all(&bytes).await),
                 Some(Input::CloseStdin(_)) => at_end.reached(&mut input).await,
                 Some(Input::Window(size)) => match window(&size) {
@@ -380,7 +382,7 @@ async fn feed(
     }
 }
 
-/// Passes on what the program writes until it has ended; an error when it was lost.
+/// Forwards the program's output until it exits. Returns an error if the program was lost.
 async fn carry(mut output: SessionOutput, chunks: &Chunks) -> Option<Status> {
     loop {
         match output.next().await {

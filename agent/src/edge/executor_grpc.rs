@@ -57,7 +57,7 @@ async fn next(
     }
 }
 
-/// Passes calls on until there are no more, or one is refused: why.
+/// Forwards calls until the stream ends or one is rejected. Returns the reason for a rejection.
 async fn pass_on(
     service: &ExecutorService,
     token: Option<String>,
@@ -69,7 +69,7 @@ async fn pass_on(
             return Some(Status::failed_precondition(text));
         }
         match service.call(token.clone(), None, call).await {
-            // Without an acknowledgement the executor says it again later.
+            // Without an acknowledgement, the executor resends the update later.
             Ok(_) | Err(CallError::Refused(CallRefusal::TooMany(_))) => {}
             Err(error) => return Some(status(error)),
         }

@@ -1,7 +1,7 @@
-//! Custom executors as they are connected: calls in, events out, through bounded queues.
+//! The connections of custom executors: calls and events, through bounded queues.
 //!
-//! Who they are and what comes of their calls is decided by the core. An executor that does not
-//! read its events loses its stream, never the agent its memory.
+//! The core identifies executors and decides the outcome of their calls. An executor that does not
+//! read its events loses its stream, so it cannot exhaust the agent's memory.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,14 +18,14 @@ use crate::core::{CallRefusal, ContainerId, Input};
 
 /// The largest call, in bytes.
 pub(super) const CALL_LEN_MAX: usize = MESSAGE_LEN_MAX;
-/// Events that may wait for an executor that reads slowly; more end its stream.
+/// How many events may be queued for a slow executor. Its stream is closed beyond that.
 const EVENTS_WAITING: usize = 4096;
-/// Bytes of them past which messages of the framework, which may get lost, are not queued.
+/// Beyond this many queued bytes, framework messages, which are best effort, are dropped.
 const MESSAGE_BYTES_WAITING: usize = 8 << 20;
-/// So often an executor hears that its stream stands (Mesos: 30 min).
+/// The interval between heartbeats on an executor's stream (Mesos: 30 min).
 const HEARTBEAT: Duration = Duration::from_secs(30 * 60);
 
-/// Where executors come in.
+/// The endpoint that executors connect to.
 #[derive(Debug, Clone)]
 pub(super) struct ExecutorService {
     inside: Arc<Mutex<Inside>>,
@@ -56,7 +56,7 @@ pub(super) enum CallError {
     Stopping,
 }
 
-/// The events of one subscription. Dropped, it ends.
+/// The events of one subscription. Dropping this ends the subscription.
 #[derive(Debug)]
 pub(super) struct Events {
     number: u64,
@@ -75,7 +75,7 @@ impl ExecutorService {
         }
     }
 
-    /// Brings a call to the core; the events that follow when it is SUBSCRIBE.
+    /// Sends a call to the core. For SUBSCRIBE, returns the stream of events.
     pub(super) async fn call(
         &self,
         token: Option<String>,
@@ -134,7 +134,7 @@ impl ExecutorService {
         (number, Some(events))
     }
 
-    /// What came of a call.
+    /// Delivers the result of a call.
     pub(super) fn answer(&self, number: u64, answer: Result<(), CallRefusal>) {
         if let Some(reply) = self.lock().waiting.remove(&number) {
             let _ = reply.send(answer);
@@ -160,13 +160,13 @@ impl ExecutorService {
         }
     }
 
-    /// Ends a stream after what is queued.
+    /// Closes a stream after its queued events.
     pub(super) fn close(&self, number: u64) {
         self.lock().streams.remove(&number);
     }
 
     fn lock(&self) -> MutexGuard<'_, Inside> {
-        // Nothing panics while it is held.
+        // No code panics while holding the lock.
         self.inside.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -192,7 +192,7 @@ impl Drop for Events {
     fn drop(&mut self) {
         self.service.close(self.number);
         let (inputs, number) = (self.service.inputs.clone(), self.number);
-        // Its end may come on a thread without a runtime only when the process ends.
+        // It is dropped on a thread without a runtime only when the process exits.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
                 let _ = inputs.send(Input::ExecutorClosed { number }).await;

@@ -1,7 +1,7 @@
 //! The Sandbox service: lists and reads the files of tasks, and never anything else.
 //!
 //! Every path is opened beneath its sandbox by the kernel (`openat2` with `RESOLVE_BENEATH`), so
-//! neither `..` nor a link that a task planted leads outside.
+//! neither `..` nor a symlink created by a task can escape it.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -29,11 +29,11 @@ use super::query::Query;
 use crate::containerizer::supervisor::sandbox::{CONTAINERS, TASKS};
 use crate::core::{ContainerId, STANDALONE, SandboxId};
 
-/// Chunks that may wait for a slow reader, who then holds up his own stream only.
+/// How many chunks may be queued for a slow reader, which then blocks only its own stream.
 const CHUNKS_WAITING: usize = 4;
 pub(super) const ENTRIES_MAX: usize = 10_000;
 
-/// Serves the sandboxes below one work folder.
+/// Serves the sandboxes in one work directory.
 #[derive(Debug, Clone)]
 pub(super) struct Files {
     pub(super) work_dir: PathBuf,
@@ -120,8 +120,8 @@ impl Files {
             .map_err(|error| Status::internal(error.to_string()))?
     }
 
-    /// The executor in whose sandbox a task works, by the name of its folder: that of a custom
-    /// one, as long as the agent remembers the task.
+    /// The directory name of the custom executor whose sandbox a task uses, as long as the agent
+    /// still knows the task.
     async fn shared_with(&self, framework: &FrameworkId, task: &TaskId) -> Option<TaskId> {
         let (reply, answer) = oneshot::channel();
         let query = Query::Executor {
@@ -155,8 +155,8 @@ fn no_sandbox(task: &TaskId) -> Status {
     ))
 }
 
-/// The sandbox of the latest run of a task, under whichever id this agent had then: one of its
-/// own, or one within that of the default executor.
+/// The sandbox of a task's latest run, under whichever id this agent had then. It is either the
+/// task's own or nested in the default executor's.
 fn find(work_dir: &Path, framework: &FrameworkId, task: &TaskId) -> Option<PathBuf> {
     let agents = fs::read_dir(work_dir.join("slaves")).ok()?;
     let agents = agents.flatten();
@@ -183,8 +183,8 @@ fn find(work_dir: &Path, framework: &FrameworkId, task: &TaskId) -> Option<PathB
     own.max().or_else(nested).map(|(_, sandbox)| sandbox)
 }
 
-/// The sandbox of a task within its executor's. Nothing there is followed that somebody else than
-/// this agent may have put there.
+/// The sandbox of a task within its executor's. It follows no link that anyone but this agent could
+/// have created.
 fn nested_in(executor: &Path, task: &TaskId) -> Option<PathBuf> {
     let executor = executor.canonicalize().ok()?;
     if fs::symlink_metadata(&executor).ok()?.uid() != nix::unistd::geteuid().as_raw() {
@@ -198,7 +198,7 @@ fn nested_in(executor: &Path, task: &TaskId) -> Option<PathBuf> {
     (is_folder(&executor.join(CONTAINERS)) && is_folder(&sandbox)).then_some(sandbox)
 }
 
-/// Opens something beneath a sandbox and nowhere else.
+/// Opens a path, which must resolve beneath the sandbox.
 pub(super) fn open_beneath(sandbox: &Path, path: &str, flags: OFlag) -> Result<File, Status> {
     let refuse = |errno: Errno| match errno {
         Errno::ENOENT | Errno::ENOTDIR => {
@@ -218,7 +218,7 @@ pub(super) fn open_beneath(sandbox: &Path, path: &str, flags: OFlag) -> Result<F
         _ => Status::internal(error.to_string()),
     })?;
     let path = if path.is_empty() { "." } else { path };
-    // Not blocking: a pipe in the sandbox must not hold us.
+    // Non-blocking, so that a pipe in the sandbox cannot block the agent.
     let how = OpenHow::new()
         .flags(flags | OFlag::O_RDONLY | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK | OFlag::O_NOCTTY)
         .resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_MAGICLINKS);
@@ -249,13 +249,13 @@ pub(super) fn open_file(sandbox: &Path, path: &str) -> Result<File, Status> {
 fn list(sandbox: &Path, path: &str) -> Result<Vec<SandboxEntry>, Status> {
     let internal = |error: io::Error| Status::internal(error.to_string());
     let folder = open_beneath(sandbox, path, OFlag::O_DIRECTORY)?;
-    // Through the descriptor, so that nothing swapped meanwhile is listed in its stead.
+    // Read through the descriptor, so that a directory swapped in meanwhile is not listed instead.
     let entries =
         fs::read_dir(format!("/proc/self/fd/{}", folder.as_raw_fd())).map_err(internal)?;
     let mut listed = Vec::new();
     for entry in entries.take(ENTRIES_MAX) {
         let entry = entry.map_err(internal)?;
-        // Of the link itself, not of what it points to.
+        // The metadata of a link itself, not of its target.
         let Ok(metadata) = entry.metadata() else {
             continue;
         };

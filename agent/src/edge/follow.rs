@@ -1,9 +1,9 @@
-//! Reading a file of a sandbox while it grows, and on in its successor when it was put aside.
+//! Follows a growing file in a sandbox, across log rotations.
 //!
-//! An init puts a long `stdout` aside under the name `stdout.1`, what has that name under
-//! `stdout.2`, and so on, and goes on in a new file (`containerizer/init/logs.rs`). A reader keeps its
-//! file open, so that it loses nothing whatever name that has by now; it looks for the successor
-//! only at the end of it, and once there is one, nothing is written to the older file any more.
+//! An init rotates a long `stdout` to `stdout.1`, the previous `stdout.1` to `stdout.2`, and so on,
+//! and continues in a new file (`containerizer/init/logs.rs`). A reader keeps its file open, so it
+//! loses nothing when the file is renamed. It looks for the successor only at the end of the file.
+//! Once a successor exists, nothing more is written to the older file.
 
 use std::fs::{File, Metadata};
 use std::io::{self, SeekFrom};
@@ -23,28 +23,28 @@ use super::files::{Files, open_file};
 use super::query::Query;
 
 const CHUNK_LEN: usize = 64 * 1024;
-/// For those who do not type.
+/// The polling intervals for non-interactive readers.
 pub(super) const POLL: ExponentialBackoff =
     ExponentialBackoff::new(Duration::from_millis(5), Duration::from_millis(200));
-/// The most files that are put aside, as bounds allow (`core/logs.rs`).
+/// The most rotated files that the log limits allow (`core/logs.rs`).
 const ASIDE_MAX: u32 = 1000;
 
-/// A byte of a file.
+/// A byte position in a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Position {
-    /// Its [`number`]; `None`: whichever has the name now.
+    /// The file's [`number`]. `None` means the file that currently has the name.
     pub(super) file: Option<u64>,
     pub(super) offset: u64,
 }
 
-/// One reading.
+/// One request to read a sandbox file.
 #[derive(Debug)]
 pub(super) struct Reader {
     pub(super) files: Files,
     pub(super) framework: FrameworkId,
     pub(super) task: TaskId,
     pub(super) path: String,
-    /// Bytes to read.
+    /// The number of bytes left to read.
     pub(super) left: u64,
     pub(super) follow: bool,
     pub(super) pace: ExponentialBackoff,
@@ -56,14 +56,14 @@ pub(super) struct Opened {
     sandbox: PathBuf,
     file: tokio::fs::File,
     number: u64,
-    /// Where reading began, and where it is.
+    /// The offset at which reading started, followed by the current offset.
     begin: u64,
     offset: u64,
-    /// What came before may not be there any more.
+    /// Data before this point may have been lost.
     gap: bool,
 }
 
-/// A file found by its number, or the next best.
+/// A file found by its number, or the closest remaining successor.
 #[derive(Debug)]
 struct Found {
     file: File,
@@ -71,8 +71,8 @@ struct Found {
     gap: bool,
 }
 
-/// Which file this is: its inode, and when that was made, as far as the file system tells, for
-/// inodes are used again.
+/// Identifies a file by its inode and, because inodes are reused, by its creation time if the file
+/// system reports one.
 pub(super) fn number(metadata: &Metadata) -> u64 {
     let made = metadata.created().ok();
     let since = made.and_then(|made| made.duration_since(UNIX_EPOCH).ok());
@@ -91,7 +91,7 @@ impl Reader {
     pub(super) async fn open(&self, from: Position) -> Result<Opened, Status> {
         let mut wait = self.pace.first;
         loop {
-            // Asked first: a file that is missing after the end will not come.
+            // Checked first: a file that is missing after the task has ended will never appear.
             let live = self.follow && self.is_live().await;
             match self.try_open(from).await {
                 Err(status) if live && status.code() == Code::NotFound => {
@@ -103,7 +103,7 @@ impl Reader {
         }
     }
 
-    /// Opens the file that is there, to read what is written from now on.
+    /// Opens the current file, to read only data written from now on.
     pub(super) async fn open_at_end(&self) -> Result<Opened, Status> {
         let begin = Position {
             file: None,
@@ -138,7 +138,7 @@ impl Reader {
         })
     }
 
-    /// Sends what there is, and with `follow` what comes, to whoever takes the chunks.
+    /// Sends the existing data to `chunks`, and with `follow` also data written later.
     pub(super) async fn run(
         mut self,
         mut opened: Opened,
@@ -171,7 +171,7 @@ impl Reader {
                     }
                     break;
                 };
-                // Written before the successor was there, and after the last look.
+                // Read data written after the last read but before the successor was created.
                 if !self.send_rest(&mut opened, chunks).await? {
                     return Ok(());
                 }
@@ -190,7 +190,7 @@ impl Reader {
         }
     }
 
-    /// Reads to the end of a file; false when nobody takes it any more.
+    /// Sends the rest of a file. Returns false if the receiver was dropped.
     async fn send_rest(
         &mut self,
         opened: &mut Opened,
@@ -245,7 +245,7 @@ impl Reader {
         answer.await.unwrap_or(false)
     }
 
-    /// Resolves when nothing of the task runs any more, or the agent stops.
+    /// Resolves when the task has no processes left, or the agent stops.
     fn when_ended(&self) -> oneshot::Receiver<()> {
         let (reply, answer) = oneshot::channel();
         let query = Query::Ended {
@@ -262,7 +262,8 @@ impl Reader {
 }
 
 impl Opened {
-    /// Where somebody has cut off what was read already, begins anew; whether that is so.
+    /// Restarts from the beginning if data that was already read has been truncated. Returns
+    /// whether it did.
     async fn go_back(&mut self) -> Result<bool, Status> {
         let len = self.file.metadata().await.map_err(broken)?.len();
         let cut = self.offset > self.begin && len < self.offset;
@@ -287,13 +288,13 @@ impl Found {
         })
     }
 
-    /// As above; `None` when there is no such file.
+    /// Opens the rotated file with suffix `n`; `None` if it does not exist.
     fn aside(sandbox: &Path, path: &str, n: u32) -> Option<Self> {
         Self::current(sandbox, &format!("{path}.{n}")).ok()
     }
 }
 
-/// The file of this number, whatever its name is by now, or else what is left of its successors.
+/// The file with this number under its current name, or else its oldest remaining successor.
 fn find(sandbox: &Path, path: &str, wanted: u64) -> Result<Found, Status> {
     let current = Found::current(sandbox, path)?;
     if current.number == wanted {
@@ -316,21 +317,21 @@ fn find(sandbox: &Path, path: &str, wanted: u64) -> Result<Found, Status> {
     Ok(oldest)
 }
 
-/// The file that was begun when the one of this number was put aside; `None` while it has its name
-/// still.
+/// The file that was created when the file with this number was rotated; `None` if it has not been
+/// rotated.
 ///
-/// Looks from the youngest to the oldest. Names only ever grow older, so the wanted file is always
-/// ahead of the look, and the file seen last before it is the one that was begun next.
+/// Searches from newest to oldest. Rotation only increases suffixes, so the wanted file is always
+/// ahead of the search, and the last file seen before it is its successor.
 fn successor(sandbox: &Path, path: &str, number: u64) -> Result<Option<Found>, Status> {
     let mut younger = match Found::current(sandbox, path) {
-        // Between two names, or taken away by the task.
+        // A rotation is in progress, or the task removed the file.
         Err(status) if status.code() == Code::NotFound => return Ok(None),
         other => other?,
     };
     if younger.number == number {
         return Ok(None);
     }
-    // One name is free while the others move on; two in a row are the end.
+    // One name is unused during a rotation; two in a row mark the end.
     let (mut n_free, mut n_kept) = (0, 0);
     for n in 1..=ASIDE_MAX {
         match Found::aside(sandbox, path, n) {
@@ -344,8 +345,8 @@ fn successor(sandbox: &Path, path: &str, number: u64) -> Result<Option<Found>, S
             None => n_free += 1,
         }
     }
-    // It was deleted, or is never kept: what is oldest now comes next. Where nothing is kept
-    // nobody can tell what was between.
+    // The file was deleted, or rotated files are not kept, so the oldest remaining file is next. If
+    // none are kept, a gap cannot be detected.
     younger.gap = n_kept > 0;
     Ok(Some(younger))
 }
@@ -368,7 +369,7 @@ mod tests {
 
     use super::*;
 
-    /// As an init does.
+    /// Rotates files as an init does.
     fn put_aside(folder: &Path, files_max: u32) {
         for n in (1..files_max).rev() {
             let name = |n| folder.join(format!("stdout.{n}"));
@@ -403,7 +404,7 @@ mod tests {
             );
         }
         assert!(next(5).is_none());
-        // Deleted: what is left begins with the oldest, and that something is missing is told.
+        // After a deletion, reading continues with the oldest remaining file and reports a gap.
         let next = next(0).unwrap();
         assert_eq!((next.number, next.gap), (numbers[2], true));
         let found = find(folder, "stdout", numbers[0]).unwrap();

@@ -1,8 +1,9 @@
-//! What stands before every request at this agent's port: who asks, and whether he may.
+//! Authentication and authorization of every request to this agent's port.
 //!
-//! Tasks' files and programs beside tasks are for whoever runs things in the task's role; which task
-//! it is, the service that answers finds out, and asks the [`AuthContext`]. Custom executors are
-//! authenticated by the executor API itself, and may connect without TLS.
+//! Reading a task's files or running commands in it requires the permission to run in the task's
+//! role. The service that handles the request identifies the task and checks with the
+//! [`AuthContext`]. Custom executors are authenticated by the executor API itself, and may connect
+//! without TLS.
 
 use allotment_client::guard::{AuthContext, Guard};
 use allotment_security::incoming::PeerSocket;
@@ -15,14 +16,14 @@ use tonic::{Code, Status};
 
 use super::mesos::route_of;
 
-/// What a path needs.
+/// The permission that a path requires.
 #[derive(Debug, PartialEq, Eq)]
 enum Needs {
-    /// Nothing, or whoever answers asks.
+    /// No permission, or the handler checks for itself.
     Nothing,
-    /// This right, somewhere.
+    /// This permission on at least one object.
     Somewhere(Right),
-    /// This right, everywhere.
+    /// This permission on the whole cluster.
     Everywhere(Right),
 }
 
@@ -31,15 +32,15 @@ fn needs(route: &str) -> Needs {
     match route {
         "/health" | "/api/v1/executor" => Needs::Nothing,
         "/metrics" | "/metrics/snapshot" | "/allot.v1.Images/List" => Needs::Somewhere(Right::View),
-        // They filter what they list, and check more for changes.
+        // These handlers filter their listings, and check further permissions for changes.
         "/api/v1" | "/state" | "/version" | "/logging/toggle" => Needs::Somewhere(Right::View),
         "/containers" | "/monitor/statistics" => Needs::Somewhere(Right::View),
         "/allot.v1.Volumes/List" => Needs::Somewhere(Right::View),
-        // They read and write the files of every user.
+        // These handlers read and write the files of every user.
         _ if route.starts_with("/allot.v1.Volumes/") => Needs::Everywhere(Right::Administer),
         "/flags" => Needs::Everywhere(Right::View),
         _ if route.starts_with("/allot.v1.Executor/") => Needs::Nothing,
-        // They ask the door themselves.
+        // These handlers check permissions themselves.
         "/files/browse" | "/files/read" | "/files/download" => Needs::Nothing,
         _ if route.starts_with("/allot.v1.Sandbox/") => Needs::Nothing,
         _ if route.starts_with("/usage/") => Needs::Nothing,
@@ -71,14 +72,14 @@ pub(super) fn audited(response: impl IntoResponse) -> Response {
     response
 }
 
-/// The door that the gate put beside a request.
+/// The authentication context that the middleware attached to a request.
 pub(super) fn door<T>(request: &tonic::Request<T>) -> Result<AuthContext, Status> {
     let found = request.extensions().get::<AuthContext>().cloned();
     found
         .ok_or_else(|| Status::internal("the request has no authentication context; this is a bug"))
 }
 
-/// Every request comes by here before it is routed.
+/// The middleware that authorizes every request before it is routed.
 pub(super) async fn gate(
     State(guard): State<Guard>,
     ConnectInfo(PeerSocket { peer, .. }): ConnectInfo<PeerSocket>,

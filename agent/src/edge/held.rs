@@ -1,8 +1,8 @@
-//! What is told to others waits until what it depends on outlasts a loss of power.
+//! Holds back outgoing messages until the records that they depend on would survive a power loss.
 //!
-//! A disk takes milliseconds to make writes last, and tens of them beside busy tasks. The loop
-//! does not stand still meanwhile: it takes in facts, writes them down and does what needs no
-//! more than that; one sync follows the other and covers everything written before it.
+//! A disk sync takes milliseconds, or tens of milliseconds next to busy tasks. The event loop does
+//! not block meanwhile: it handles inputs, appends records and performs the effects that need no
+//! sync. Syncs run one after another, and each covers everything written before it.
 
 use std::collections::VecDeque;
 use std::io;
@@ -12,37 +12,38 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use super::checkpoint::Log;
 use crate::core::{Effect, tells};
 
-/// With so many effects waiting, no more facts should be taken in.
+/// With this many effects waiting, the event loop should accept no more inputs.
 const LEN_MAX: usize = 4096;
 
-/// Effects that tell somebody something, in order, until a sync allows them.
+/// A queue of outgoing messages and replies that wait for a sync.
 ///
-/// Launches and kills pass them: they need only be written down, for nobody has heard of them.
+/// Launches and kills bypass it: they only need their records written, because nothing has been
+/// reported about them.
 #[derive(Debug, Default)]
 pub(super) struct Held {
     effects: VecDeque<Effect>,
-    /// Some of them make or destroy volumes, which what is done later may need.
+    /// Some queued effects create or destroy volumes, on which later effects may depend.
     volumes: bool,
-    /// Something that must outlast a loss of power was written since the latest sync began.
+    /// A record that must survive a power loss was written since the latest sync started.
     unsynced: bool,
     sync: Option<Sync>,
 }
 
-/// A sync of the checkpoint under way.
+/// A sync of the checkpoint that is in progress.
 #[derive(Debug)]
 struct Sync {
     done: JoinHandle<io::Result<()>>,
-    /// How many of the held effects need no later one.
+    /// How many of the queued effects need no later sync.
     n_effects: usize,
 }
 
 impl Held {
-    /// Something was written that must outlast a loss of power before what follows is told.
+    /// Notes that a record was written that must be synced before later messages are sent.
     pub(super) fn needs_sync(&mut self) {
         self.unsynced = true;
     }
 
-    /// The effect itself, when it may be done now; otherwise it waits here.
+    /// Returns the effect if it may be performed now; otherwise queues it.
     pub(super) fn pass(&mut self, effect: Effect) -> Option<Effect> {
         let waits = self.unsynced || self.sync.is_some() || !self.effects.is_empty();
         if !(waits && (self.volumes || tells(&effect))) {
@@ -63,7 +64,7 @@ impl Held {
         self.effects.len() >= LEN_MAX
     }
 
-    /// Forces what was written to the disk, where that is needed and not being done already.
+    /// Starts a sync if one is needed and none is in progress.
     pub(super) fn begin_sync(&mut self, log: &Log) {
         if self.unsynced && self.sync.is_none() {
             let file = log.file();
@@ -75,8 +76,8 @@ impl Held {
         }
     }
 
-    /// Waits for the end of the sync under way; for ever without one. Safe to drop and call
-    /// again until it has returned; then [`Self::let_go`] must be called.
+    /// Waits for the sync in progress, or forever if there is none. Cancel-safe. After it has
+    /// returned, [`Self::let_go`] must be called.
     pub(super) async fn synced(&mut self) -> io::Result<()> {
         match &mut self.sync {
             Some(sync) => (&mut sync.done).await.map_err(io::Error::other)?,
@@ -84,7 +85,7 @@ impl Held {
         }
     }
 
-    /// What may be done now that the sync under way has ended well.
+    /// Returns the effects that may be performed now that the sync has succeeded.
     pub(super) fn let_go(&mut self) -> VecDeque<Effect> {
         let n = match self.sync.take() {
             Some(sync) if self.unsynced => sync.n_effects.min(self.effects.len()),

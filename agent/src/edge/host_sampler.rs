@@ -17,7 +17,7 @@ const DISK_INTERVAL: Duration = Duration::from_secs(1);
 /// Everything else is measured once in this many samples.
 const FULL_SAMPLE_EVERY: u32 = 30;
 
-/// What a sample needs.
+/// The settings needed to sample the host.
 #[derive(Debug, Clone)]
 pub(super) struct Sampler {
     pub(super) work_dir: PathBuf,

@@ -40,7 +40,7 @@ struct Served {
 /// The header of `/health` by which a master recognizes this process; see `master::relay`.
 const INSTANCE: &str = "allot-instance";
 
-/// Everything that is served.
+/// The routes of all services.
 pub(super) fn router(
     files: Files,
     exec: ExecService,
@@ -132,7 +132,7 @@ async fn metrics(State(served): State<Served>) -> Response {
     ([(header::CONTENT_TYPE, kind)], text).into_response()
 }
 
-/// Mesos' names with `_` for `/`; counters end in `_total`, as the text format asks.
+/// Mesos' metric names with `_` for `/`; counters end in `_total`, as the text format requires.
 fn registry(overview: &Overview, uptime: f64) -> Registry {
     let mut registry = Registry::default();
     let mut gauge = |name: &str, help: &str, value: f64| {

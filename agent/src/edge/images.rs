@@ -1,4 +1,4 @@
-//! The Images service: what this agent has, brings ahead and deletes.
+//! The Images service: lists, pulls and removes this agent's images.
 
 use std::time::{Duration, SystemTime};
 
@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status};
 
 use crate::clock;
 
-/// How often somebody who waits for an image is told of it.
+/// How often a client that waits for a pull receives its progress.
 const NEWS_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
@@ -50,7 +50,7 @@ impl Service for ImageService {
             .map_err(|error| Status::invalid_argument(format!("{error}")))?;
         let (events, stream) = mpsc::channel(4);
         let images = self.images.clone();
-        // Ends when nobody listens any more; what came stays for the next one.
+        // Ends when the client disconnects. Data already downloaded is kept for the next pull.
         tokio::spawn(async move {
             tokio::select! {
                 () = events.closed() => {}
@@ -113,7 +113,7 @@ async fn bring(images: &Images, name: &Name, anew: bool, events: &mpsc::Sender<E
     let _ = events.send(last).await;
 }
 
-/// It is used now.
+/// The current time, as the time of an image's last use.
 fn date() -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_nanos(clock::now().as_nanos())
 }

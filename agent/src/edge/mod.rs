@@ -9,12 +9,14 @@
 //! - `volumes`: their export and import. `copy_marker`: a work directory that is a copy of another.
 //! - `cpu_sampler`: measures containers for oversubscription. `host_sampler`: measures the disk.
 //! - `executors`: connections of custom executors; `executor_grpc`: how they come over gRPC.
-//! - `guard`: who may use the port. `http`: the port, with `files`, `follow`, `usage` and `mesos`, the APIs that Mesos' clients know.
-//! - `store`: the work folder. `checkpoint`: what is written down there. `detect`: the machine.
+//! - `guard`: who may use the port. `http`: the port, with `files`, `follow`, `usage` and `mesos`,
+//!   the APIs that Mesos' clients know.
+//! - `store`: the work directory. `checkpoint`: what is written down there. `detect`: the machine.
 //! - `platform`: the attribute that describes the host. `address`: the host's IP address.
 //! - `allocation`: the limits and the end of the agent's cgroup or batch job. `ephemeral`: a work
 //!   directory that is deleted on exit. `streams`: open output streams, which delay an exit.
-//! - `startup`: the steps of [`start`]. `settings`: derives the core's settings from the configuration.
+//! - `startup`: the steps of [`start`]. `settings`: derives the core's settings from the
+//!   configuration.
 
 mod address;
 mod allocation;
@@ -75,22 +77,22 @@ pub enum StartError {
     /// The settings contradict each other.
     #[error("the agent's configuration is invalid")]
     Config(#[source] ConfigError),
-    /// The work folder cannot be used.
+    /// The work directory cannot be used.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The port cannot be served on.
+    /// The agent cannot listen on its port.
     #[error("the agent cannot listen on {address}; choose a free port with --port, or 0 for any")]
     Listen {
-        /// What was asked.
+        /// The requested address.
         address: SocketAddr,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// Nothing can be started on this machine.
+    /// The launcher cannot start containers on this machine.
     #[error(transparent)]
     Launcher(#[from] LauncherError),
-    /// Live tasks hold more than the settings offer.
+    /// Running tasks hold more resources than the settings offer.
     #[error(transparent)]
     Shrunk(#[from] Shrunk),
     /// Revocable tasks cannot be given a lower priority on this machine.
@@ -104,22 +106,22 @@ pub enum StartError {
     },
 }
 
-/// Why a running agent ended by itself.
+/// Why a running agent exited without being asked to.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// It cannot go on.
+    /// The agent hit a fatal error.
     #[error("the agent exited: {0}")]
     Failed(EventLoopError),
-    /// An operator marked it as gone. This holds the master's explanation.
+    /// An operator marked the agent as gone. This holds the master's explanation.
     #[error(
         "the agent left the cluster: {0}. It killed its tasks and forgot its id; start it again to \
          register as a new agent with the same persistent volumes"
     )]
     Removed(String),
-    /// Its lifetime ended, it was idle, or it is ephemeral and was removed.
+    /// The agent's lifetime ended, it was idle, or it is ephemeral and was removed.
     #[error("the agent left the cluster: {0}")]
     Retired(String),
-    /// It gave up on its masters.
+    /// The agent stopped trying to register with its masters.
     #[error("the agent killed its tasks and exited: {0}")]
     Orphaned(String),
 }
@@ -151,7 +153,7 @@ impl From<&Departure> for RunError {
     }
 }
 
-/// An agent that serves. Dropping it is as [`Running::leave`], at once.
+/// A handle to a running agent. Dropping it acts like [`Running::leave`], but immediately.
 #[derive(Debug)]
 pub struct Running {
     url: String,
@@ -166,18 +168,18 @@ pub struct Running {
     disk_watch: JoinHandle<()>,
 }
 
-/// Starts an agent; returns once it serves. It registers with a master by itself, as soon as one
-/// answers.
+/// Starts an agent and returns once it is serving. It registers in the background as soon as a
+/// master responds.
 ///
 /// # Errors
-/// [`StartError`] when the settings contradict each other, the port is taken, the work folder
-/// cannot be used or a wanted isolation cannot be given.
+/// [`StartError`] when the settings contradict each other, the port is in use, the work directory
+/// cannot be used or a required isolator is unavailable.
 pub fn start(config: Config) -> BoxFuture<'static, Result<Running, StartError>> {
     Box::pin(startup::start_agent(config))
 }
 
 impl Running {
-    /// Where it serves, `http://host:port`.
+    /// The agent's URL, `http://host:port`.
     pub fn url(&self) -> &str {
         &self.url
     }
@@ -187,13 +189,13 @@ impl Running {
         &self.limits
     }
 
-    /// Every isolator that was wanted: what it enforces, or why this machine cannot give it.
+    /// Every requested isolator, with what it enforces or why it is unavailable on this machine.
     pub fn isolators(&self) -> &[(Isolator, Result<String, String>)] {
         &self.isolators
     }
 
-    /// The essential isolators that tasks do without because this machine cannot give them, and
-    /// why. Empty when all were given that were wanted.
+    /// The essential isolators that are unavailable on this machine, each with the reason. Empty
+    /// when all requested ones are available.
     pub fn missing_isolators(&self) -> Vec<(Isolator, &str)> {
         let missing = self.isolators.iter().filter_map(|(isolator, said)| {
             let reason = said.as_ref().err()?;
@@ -204,15 +206,15 @@ impl Running {
         missing.collect()
     }
 
-    /// Ends this agent for good: every task is killed and reported, the master is told that it
-    /// leaves, and nothing is left but sandboxes and what is not acknowledged.
+    /// Stops this agent permanently. It kills and reports every task and notifies the master that
+    /// it is leaving. Only sandboxes and unacknowledged updates remain.
     pub async fn stop(mut self) {
         self.end(Input::Stop).await;
         self.provisioner.leave().await;
     }
 
-    /// Ends this process and leaves the tasks to the next agent on the same work folder, which
-    /// finds them again; where tasks do not outlive their agent, the same as [`Self::stop`].
+    /// Stops this agent and leaves its tasks for the next agent on the same work directory to
+    /// recover. If tasks do not outlive their agent, this is the same as [`Self::stop`].
     pub async fn leave(mut self) {
         if !self.tasks_outlive_agent {
             return self.stop().await;
@@ -228,7 +230,7 @@ impl Running {
         }
     }
 
-    /// Returns only when the agent ends by itself, with the reason.
+    /// Returns only when the agent exits without being asked to, with the reason.
     pub async fn wait(&mut self) -> RunError {
         match (&mut self.driver).await {
             Ok(Ok(Some(left))) => left,

@@ -1,4 +1,5 @@
-//! Nested containers as the loop keeps them: ordered, looked at, waited for.
+//! Sends commands for nested containers to the event loop, inspects the containers and waits for
+//! them.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -15,7 +16,7 @@ use crate::core::{
     Done, Harshness, Input, NestedId, NestedOrder, NestedState, NestedView, NoEntry,
 };
 
-/// Where orders about nested containers come in; cheap to clone.
+/// The entry point for commands on nested containers; cheap to clone.
 #[derive(Debug, Clone)]
 pub(super) struct NestedService {
     orders: Arc<Mutex<Orders>>,
@@ -24,7 +25,7 @@ pub(super) struct NestedService {
     work_dir: PathBuf,
 }
 
-/// Orders that the core has not answered yet.
+/// Commands that the core has not answered yet.
 #[derive(Debug, Default)]
 struct Orders {
     n_orders: u64,
@@ -53,14 +54,14 @@ impl NestedService {
         self.orders.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The core has decided about an order.
+    /// Delivers the core's answer to a command.
     pub(super) fn answer(&self, number: u64, answer: Result<Done, NoEntry>) {
         if let Some(waiting) = self.orders().waiting.remove(&number) {
             let _ = waiting.send(answer);
         }
     }
 
-    /// Brings an order to the core.
+    /// Sends a command to the core.
     async fn order(&self, id: &NestedId, order: NestedOrder) -> Result<Done, Status> {
         let (reply, answer) = oneshot::channel();
         let number = {
@@ -79,7 +80,7 @@ impl NestedService {
         answer.await.map_err(|_| stopping())?.map_err(refused)
     }
 
-    /// Begins one; returns once its program runs or has run.
+    /// Launches a nested container. Returns once its program is running or has run.
     pub(super) async fn launch(&self, id: &NestedId, order: NestedOrder) -> Result<Done, Status> {
         let done = self.order(id, order).await?;
         if done == Done::Already {
@@ -90,7 +91,7 @@ impl NestedService {
                 state: NestedState::Ended(end),
                 ..
             }) if end.refused => {
-                // Whoever asked is told right now, and nobody else knows of it.
+                // The caller receives the error now, and nothing else knows of the container.
                 let _ = self.order(id, NestedOrder::Remove).await;
                 Err(Status::failed_precondition(end.message.unwrap_or_default()))
             }
@@ -101,7 +102,7 @@ impl NestedService {
         }
     }
 
-    /// What is known of one, once it has come so far; `None`: nothing.
+    /// The state of a nested container, once it has reached `until`; `None` if it is unknown.
     pub(super) async fn look(
         &self,
         id: &NestedId,
@@ -117,14 +118,14 @@ impl NestedService {
         answer.await.map_err(|_| stopping())
     }
 
-    /// Ends one that runs; one that has ended stays as it is.
+    /// Stops a running nested container. One that has already ended is unchanged.
     pub(super) async fn end(&self, id: &NestedId, how: Harshness) -> Result<Done, Status> {
         self.order(id, NestedOrder::End(how)).await
     }
 
-    /// Removes the sandbox of one that has ended, and forgets it.
+    /// Removes a nested container that has ended, and its sandbox.
     pub(super) async fn remove(&self, id: &NestedId) -> Result<Done, Status> {
-        // The core has the sandbox of a standalone container collected.
+        // The core schedules a standalone container's sandbox for garbage collection itself.
         if !id.is_standalone()
             && let Some(view) = self.look(id, Until::Now).await?
             && let NestedState::Ended(_) = view.state

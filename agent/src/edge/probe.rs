@@ -1,4 +1,4 @@
-//! Makes the probes that the core asks for, each in a task of its own and within its time.
+//! Runs the probes that the core requests, each in its own async task and with a timeout.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -20,18 +20,19 @@ use crate::containerizer::supervisor::exec::{
 use crate::containerizer::supervisor::handle::Reached;
 use crate::core::{Launch, NoEntry, Probe, Probed, Request};
 
-/// How much of what a command writes is kept, in bytes: its end, which tells most.
+/// How many bytes of a command's output are kept. The end is kept, because it is the most
+/// informative.
 const OUTPUT_MAX: usize = 1024;
 
 pub(super) const UNREACHABLE: &str =
     "the agent cannot reach the task on that port; publish the port, or use a command check";
 
-/// A probe with what it takes to make it.
+/// A probe with everything needed to run it.
 #[derive(Debug)]
 pub(super) enum Probing {
     /// Run a program in the task's container.
     Command(Box<Result<Launch, NoEntry>>, Sessions),
-    /// Over the network: all others. `None`: the container has none.
+    /// An HTTP or TCP check. `None` means that the container has no reachable network.
     Network(Probe, Option<Reached>),
     /// The network action of a lifecycle.
     Request(Box<Request>, Target),
@@ -74,12 +75,12 @@ impl From<NetworkProbeError> for Probed {
     }
 }
 
-/// Tries it, for at most `timeout`.
+/// Runs the probe for at most `timeout`.
 pub(super) async fn make(probing: Probing, timeout: Duration) -> Probed {
     match probing {
         Probing::Command(launch, sessions) => match *launch {
             Ok(launch) => run(launch, &sessions, timeout).await,
-            // It has just ended.
+            // The task has just ended.
             Err(error) => Probed::NotMade(error.to_string()),
         },
         Probing::Network(_, None) => Probed::Failed(UNREACHABLE.to_owned()),
@@ -120,8 +121,8 @@ async fn network(probe: Probe, at: Reached) -> Probed {
     }
 }
 
-/// Runs a command to its end. After `timeout` it is ended with all that it began, because its
-/// session is dropped.
+/// Runs a command to completion. After `timeout` its session is dropped, which kills it and all its
+/// descendants.
 async fn run(launch: Launch, sessions: &Sessions, timeout: Duration) -> Probed {
     let mut tail = Tail::default();
     let ran = tokio::time::timeout(timeout, async {
@@ -164,7 +165,7 @@ async fn finish(output: &mut SessionOutput, tail: &mut Tail) -> Probed {
     }
 }
 
-/// The end of what was written.
+/// The last bytes of a command's output.
 #[derive(Debug, Default)]
 struct Tail(Vec<u8>);
 
@@ -209,7 +210,7 @@ pub(super) fn connect_failed(error: std::io::Error) -> Probed {
     }
 }
 
-/// Begins TLS with whoever listens.
+/// Starts TLS without verifying the server.
 pub(super) async fn handshake(
     stream: TcpStream,
 ) -> Result<tokio_rustls::client::TlsStream<TcpStream>, NetworkProbeError> {
@@ -226,8 +227,8 @@ pub(super) async fn handshake(
         .map_err(|error| NetworkProbeError::Handshake { error })
 }
 
-/// Takes every certificate: tasks have them for the names that others call them by, and here they
-/// are called over the loopback address. Mesos does the same (`curl --insecure`).
+/// Accepts every certificate: a task's certificate names its public hostnames, but probes connect
+/// over the loopback address. Mesos does the same (`curl --insecure`).
 #[derive(Debug)]
 struct Anybody(Arc<CryptoProvider>);
 
@@ -267,7 +268,7 @@ impl ServerCertVerifier for Anybody {
     }
 }
 
-/// The status of the answer; the rest of it is not read.
+/// Returns the status of the response, without reading the rest.
 async fn get<S>(stream: S, port: u16, path: String) -> Result<Probed, NetworkProbeError>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,

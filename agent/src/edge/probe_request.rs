@@ -28,14 +28,14 @@ const GRPC_RESPONSE_MAX: usize = 4096;
 /// A gRPC message follows a compression flag and its length.
 const GRPC_PREFIX_LEN: usize = 5;
 
-/// Where a task's ports are.
+/// How to reach a task's ports.
 #[derive(Debug)]
 pub(super) struct Target {
     /// `None`: the agent has no route to them.
     pub(super) reached: Option<Reached>,
-    /// The first process of its container.
+    /// The first process of the task's container.
     pub(super) init: Option<i32>,
-    /// The address in its statuses.
+    /// The address in the task's statuses.
     pub(super) address: Option<IpAddr>,
 }
 

@@ -1,5 +1,5 @@
-//! Questions to the loop: most are answered at once, some when a task or a nested container has come
-//! so far.
+//! Queries to the event loop. Most are answered at once, some when a task or a nested container
+//! reaches a given state.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::core::{
     NestedState, NestedView, NoEntry, Overview, Point, TokenlessExecutor,
 };
 
-/// A question to the loop.
+/// A query to the event loop.
 #[derive(Debug)]
 pub(super) enum Query {
     Overview(oneshot::Sender<Overview>),
@@ -37,7 +37,7 @@ pub(super) enum Query {
         task: TaskId,
         reply: oneshot::Sender<Option<i32>>,
     },
-    /// Answers at once what it takes to run a program beside the task.
+    /// Answers at once with the launch of a command in the task's container.
     Enter {
         beside: Beside,
         command: Command,
@@ -51,21 +51,21 @@ pub(super) enum Query {
         task: TaskId,
         reply: oneshot::Sender<Vec<Point>>,
     },
-    /// Answers at once whether there is a terminal to type to.
+    /// Answers at once with the task's terminal, if it has one.
     Terminal(Beside, oneshot::Sender<Result<Attachable, NoEntry>>),
-    /// Answers with the custom executor that has this task, in whose sandbox it works.
+    /// Answers with the custom executor that runs this task and shares its sandbox with it.
     Executor {
         framework: FrameworkId,
         task: TaskId,
         reply: oneshot::Sender<Option<ExecutorId>>,
     },
-    /// Answers with what is known of a nested container, once it has come so far.
+    /// Answers with the state of a nested container, once it has reached the given stage.
     Nested {
         id: NestedId,
         until: Until,
         reply: oneshot::Sender<Option<NestedView>>,
     },
-    /// Answers when nothing of the task runs any more.
+    /// Answers when the task has no processes left.
     Ended {
         framework: FrameworkId,
         task: TaskId,
@@ -73,19 +73,19 @@ pub(super) enum Query {
     },
 }
 
-/// What a program is to run beside.
+/// The task or container in which a command is to run.
 #[derive(Debug)]
 pub(super) enum Beside {
     Task(FrameworkId, TaskId),
-    /// Whatever runs in the container of these ids, the nearest first.
+    /// The container with this chain of ids, innermost first.
     Container(Vec<String>),
 }
 
-/// How far a nested container is to have come.
+/// The stage of a nested container to wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Until {
     Now,
-    /// Its program runs, or never will.
+    /// The container's program has started, or never will.
     Begun,
     Ended,
 }
@@ -100,11 +100,11 @@ impl Until {
     }
 }
 
-/// Somebody who waits until a nested container has come so far.
+/// A request that waits for a nested container to reach a stage.
 pub(super) type Watcher = (NestedId, Until, oneshot::Sender<Option<NestedView>>);
 
 impl Driver {
-    /// Answers, or lets wait who asked.
+    /// Answers a query, or keeps it until its condition holds.
     pub(super) fn answer(&mut self, query: Query) {
         match query {
             Query::Overview(reply) => {
@@ -199,7 +199,7 @@ impl Driver {
         }
     }
 
-    /// Answers whoever waited for what has come to pass.
+    /// Answers the waiting queries whose conditions now hold.
     pub(super) fn answer_waiting(&mut self) {
         let waiting = self.waiting.keys();
         let over: Vec<_> = waiting
@@ -216,7 +216,7 @@ impl Driver {
         }
     }
 
-    /// Answers whoever watches a nested container, now or later.
+    /// Answers a query about a nested container, now or later.
     fn watch(&mut self, (id, until, reply): Watcher) {
         let view = self.core.nested(&id);
         if until.is_reached(view.as_ref()) {

@@ -91,7 +91,7 @@ pub(super) fn settings(
     }
 }
 
-/// 244 bits that nobody can guess, from the kernel.
+/// 244 unpredictable bits from the kernel.
 fn secret() -> [u8; 32] {
     let halves = [uuid::Uuid::new_v4(), uuid::Uuid::new_v4()];
     let mut secret = [0; 32];
@@ -104,7 +104,7 @@ fn secret() -> [u8; 32] {
     secret
 }
 
-/// The declared resources and the detected rest.
+/// The declared resources, completed with the detected ones.
 pub(super) fn total(
     config: &Config,
     work_dir: &Path,
@@ -118,7 +118,7 @@ pub(super) fn total(
     }
 }
 
-/// A part of a whole, checked before, in thousandths.
+/// Converts a validated fraction to thousandths.
 fn permille(part: f64) -> u32 {
     #[expect(
         clippy::cast_possible_truncation,

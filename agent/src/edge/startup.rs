@@ -32,7 +32,7 @@ use crate::core::{Checkpoint, Core, ExitPolicy, Input, Settings};
 use crate::fetcher::Fetcher;
 use crate::outcomes::Outcomes;
 
-/// Facts that may wait for the loop; whoever brings more waits.
+/// The capacity of the event loop's input queue. Senders block when it is full.
 const INPUTS_WAITING: usize = 4096;
 const QUERIES_WAITING: usize = 64;
 
@@ -159,12 +159,12 @@ pub(super) async fn start_agent(mut config: Config) -> Result<Running, StartErro
     let (found, networks) = (inputs.clone(), provisioner.clone());
     let driver = tokio::spawn(async move {
         let looking = report_sandboxes(store, found);
-        // What recovery changed is in the snapshot that the log begins with.
+        // The changes made by recovery are in the snapshot at the start of the log.
         let ended = driver.run(recovery.then, input_queue, query_queue).await;
         if let Ok(Some(_left)) = &ended {
             networks.leave().await;
         }
-        // The lock on the work folder goes last.
+        // The lock on the work directory is released last.
         drop(looking.await);
         ended
     });
@@ -480,8 +480,8 @@ async fn bind(address: SocketAddr) -> Result<(TcpListener, SocketAddr), StartErr
     Ok((listener, bound))
 }
 
-/// Takes the port, also from an agent that is just ending: after `kill -9` the kernel takes its time
-/// to close the files of a large process.
+/// Binds the port, retrying while a previous agent exits: after `kill -9` the kernel is slow to
+/// close the files of a large process.
 async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     const LOOKS: u32 = 40;
     const PAUSE: Duration = Duration::from_millis(50);
@@ -496,8 +496,8 @@ async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::bind(address).await
 }
 
-/// Says what of an earlier run is lost. Tasks among it come to a terminal update through the
-/// master, which finds them missing in the registration.
+/// Logs the parts of the previous checkpoint that are lost. The master sends terminal updates for
+/// any lost tasks, because they are missing from the registration.
 fn report(found: &checkpoint::Found, work_dir: &Path) {
     for what in &found.damage {
         tracing::error!(%what, "part of this agent's checkpoint is lost");
@@ -508,7 +508,7 @@ fn report(found: &checkpoint::Found, work_dir: &Path) {
     }
 }
 
-/// Tells the core how full the disk is, now and then.
+/// Reports disk usage to the core periodically.
 async fn watch_disk(work_dir: PathBuf, interval: Duration, inputs: mpsc::Sender<Input>) {
     loop {
         let folder = work_dir.clone();

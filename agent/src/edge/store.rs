@@ -1,4 +1,4 @@
-//! The work folder: its lock, the agent's id in it, and the sandboxes of earlier runs.
+//! The work directory: its lock, the agent's id, and the sandboxes of earlier runs.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
@@ -33,52 +33,52 @@ enum AgentIdFileCause {
     Id(#[from] IdError),
 }
 
-/// What an agent remembers across restarts.
+/// The identity that an agent keeps across restarts.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Remembered {
     agent_id: String,
-    /// Of the machine, when the id was written.
+    /// The machine's boot id when the agent id was written.
     boot_id: String,
 }
 
-/// What a start writes at once: a lock, a journal and a checkpoint, which is larger only where
-/// very many tasks run.
+/// The space needed at startup for a lock, a journal and a checkpoint, which is larger only with
+/// very many tasks.
 const START_ROOM: usize = 256 * 1024;
 
-/// The work folder while this agent uses it.
+/// The work directory, locked while this agent uses it.
 #[derive(Debug)]
 pub(super) struct Store {
     folder: PathBuf,
     _lock: File,
 }
 
-/// Why a work folder cannot be used.
+/// Why a work directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The file system refuses.
+    /// A file system operation failed.
     #[error(
         "cannot use the work directory {}{}",
         folder.display(),
         if source.kind() == io::ErrorKind::InvalidData { "" } else { "; check that it is writable" }
     )]
     Folder {
-        /// Which folder.
+        /// The work directory.
         folder: PathBuf,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// There is no room to begin in.
+    /// The disk has too little space to start.
     #[error(
         "the disk of the work directory {} is full; free space on it and start the agent again: \
          its tasks keep running meanwhile, and nothing is lost",
         folder.display()
     )]
     Full {
-        /// Which folder.
+        /// The work directory.
         folder: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
@@ -90,31 +90,31 @@ pub enum StoreError {
         entry.display()
     )]
     NotEmpty {
-        /// Which directory.
+        /// The work directory.
         folder: PathBuf,
         /// One of its entries.
         entry: PathBuf,
     },
-    /// Another agent is there.
+    /// Another agent is using the directory.
     #[error(
         "another agent is using the work directory {}; stop it, or choose another directory",
         folder.display()
     )]
     InUse {
-        /// Which folder.
+        /// The work directory.
         folder: PathBuf,
     },
 }
 
 impl Store {
-    /// Makes and locks the folder. Blocks while another agent that holds it is just ending.
+    /// Creates and locks the directory. Blocks while another agent that holds the lock is exiting.
     pub(super) fn open(folder: &Path) -> Result<Self, StoreError> {
         let unusable = |source| StoreError::Folder {
             folder: folder.to_owned(),
             source,
         };
         fs::create_dir_all(folder.join("meta/containers")).map_err(unusable)?;
-        // What tasks were given in confidence is written down there.
+        // Tasks' secrets are persisted there.
         fs::set_permissions(folder.join("meta"), fs::Permissions::from_mode(0o700))
             .map_err(unusable)?;
         let folder = folder.canonicalize().map_err(unusable)?;
@@ -137,7 +137,7 @@ impl Store {
         }
     }
 
-    /// The folder, absolute and without links.
+    /// The directory, absolute and without links.
     pub(super) fn folder(&self) -> &Path {
         &self.folder
     }
@@ -145,7 +145,7 @@ impl Store {
     /// The id of an earlier run, which the checkpoint holds as well.
     ///
     /// # Errors
-    /// A sentence when what is there is no id.
+    /// The file does not contain a valid id.
     pub(super) fn agent_id(&self) -> Result<Option<AgentId>, AgentIdFileError> {
         let file = self.folder.join(ID);
         let unreadable = |cause| AgentIdFileError {
@@ -163,7 +163,7 @@ impl Store {
         Ok(Some(id))
     }
 
-    /// Sandboxes of earlier runs, to be collected in their time.
+    /// The sandboxes of earlier runs, to be scheduled for garbage collection.
     pub(super) fn sandboxes(&self) -> Vec<Input> {
         let mut found = Vec::new();
         for agent in names(&self.folder.join("slaves")) {
@@ -206,8 +206,8 @@ impl Store {
     }
 }
 
-/// A start that finds no room must stop before it has begun anything: half a journal or half a
-/// checkpoint would be taken for damage next time.
+/// Checks for free space before anything else is written: a partial journal or checkpoint would
+/// look corrupt at the next start.
 fn probe_room(folder: &Path) -> io::Result<()> {
     let probe = folder.join("meta/room");
     let written = fs::write(&probe, vec![0; START_ROOM]);
@@ -218,7 +218,7 @@ fn probe_room(folder: &Path) -> io::Result<()> {
     written.and(removed)
 }
 
-/// Whether it fails for want of room.
+/// Whether the error is caused by a lack of disk space.
 pub(super) fn is_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -226,8 +226,8 @@ pub(super) fn is_full(error: &io::Error) -> bool {
     )
 }
 
-/// A short name that no other folder of this machine has at the same time: that of the agent's
-/// groups, `allotment/<name>` in each cgroup hierarchy.
+/// The name of the agent's cgroups, `allotment/<name>` in each hierarchy. It is short, and unique
+/// among the directories that currently exist on this machine.
 pub fn cgroup_name(work_dir: &Path) -> String {
     let folder = work_dir
         .canonicalize()

@@ -1,4 +1,4 @@
-//! `GET /usage/FRAMEWORK/TASK`: what a task uses at this moment.
+//! `GET /usage/FRAMEWORK/TASK`: a task's current resource usage.
 //! `GET /usage/FRAMEWORK/TASK/history`: its samples over time.
 
 use allotment_client::guard::AuthContext;

@@ -142,7 +142,7 @@ impl Volumes for VolumeService {
                     ));
                 }
             }
-            // These have no role.
+            // These volumes have no role.
             if caller.can(Right::View, Object::Cluster) {
                 volumes.extend(
                     named_volumes::list(&work_dir)
@@ -250,7 +250,7 @@ impl Volumes for VolumeService {
     }
 }
 
-/// For a blocking thread.
+/// Writes chunks to an export stream. Use it only on a blocking thread.
 struct ChunkWriter<'a>(&'a mpsc::Sender<Result<VolumeChunk, Status>>);
 
 impl Write for ChunkWriter<'_> {
@@ -267,7 +267,7 @@ impl Write for ChunkWriter<'_> {
     }
 }
 
-/// For a blocking thread.
+/// Reads chunks from an import stream. Use it only on a blocking thread.
 struct ChunkReader {
     stream: Streaming<ImportVolumeRequest>,
     rest: Bytes,

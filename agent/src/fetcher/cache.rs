@@ -1,8 +1,7 @@
-//! Fetched files that several tasks share: one download, a bounded size, the longest unused go
-//! first.
+//! A cache of fetched files that tasks share: one download per file, bounded size, LRU eviction.
 //!
-//! The cache starts empty with every run of the agent, as in Mesos: what it holds can be brought
-//! again, and so no record of it can be wrong.
+//! The cache starts empty whenever the agent starts, as in Mesos. Its contents can be fetched
+//! again, and there is no persisted index that could be wrong.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,16 +11,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::OnceCell;
 
-/// Whose file it is, and where it came from: what one user may read, another may not.
+/// The file's user and URI. Users do not share entries, because their read permissions differ.
 pub(super) type Key = (Option<u32>, String);
 
 #[derive(Debug)]
 struct Entry {
     number: u64,
-    /// Its size, once it is whole. Whoever comes first brings it, all others wait here.
+    /// The file's size, once it is complete. The first holder fetches the file, and all others wait
+    /// on this cell.
     size: Arc<OnceCell<u64>>,
     n_holders: usize,
-    /// The higher, the later it was used.
+    /// The logical time of the last use.
     used: u64,
 }
 
@@ -37,12 +37,12 @@ impl Index {
         self.clock
     }
 
-    /// Files that must go so that the rest fits; those in use stay.
+    /// Evicts entries until the rest fits, and returns their file numbers. Files in use are kept.
     fn evict(&mut self, size_max: u64) -> Vec<u64> {
         let size = |entry: &Entry| entry.size.get().copied().unwrap_or(0);
         let mut total: u64 = self.entries.values().map(size).sum();
         let mut gone = Vec::new();
-        // A file that never became whole goes at once.
+        // Incomplete files are evicted immediately.
         let half: Vec<Key> = self
             .entries
             .iter()
@@ -77,7 +77,7 @@ pub(super) struct Cache {
     index: Mutex<Index>,
 }
 
-/// A file of the cache, which stays at least as long as this.
+/// A handle to a cached file, which is not evicted while the handle exists.
 #[derive(Debug)]
 pub(super) struct Held {
     cache: Arc<Cache>,
@@ -87,10 +87,10 @@ pub(super) struct Held {
 }
 
 impl Cache {
-    /// An empty one, of at most `size_max` bytes beside the files in use.
+    /// An empty cache of at most `size_max` bytes, excluding the files in use.
     ///
     /// # Errors
-    /// What the folder could not be emptied or made for.
+    /// The directory could not be emptied or created.
     pub(super) fn new(folder: &Path, size_max: u64) -> io::Result<Self> {
         match fs::remove_dir_all(folder) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -113,7 +113,7 @@ impl Cache {
         sizes.sum()
     }
 
-    /// Holds the file of a key, there or not.
+    /// Pins the entry for `key`, whether or not its file exists yet.
     pub(super) fn hold(self: &Arc<Self>, key: Key) -> Held {
         let mut index = self.lock();
         let used = index.tick();
@@ -134,7 +134,7 @@ impl Cache {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Index> {
-        // Nothing panics while it is held; if something did, the index would still be whole.
+        // Nothing panics while the lock is held, and the index would be consistent even then.
         self.index.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -181,7 +181,7 @@ mod tests {
         let cache = Arc::new(Cache::new(folder.path(), 10).unwrap());
         drop(bring(&cache, "a", 4));
         drop(bring(&cache, "b", 4));
-        // Used again: `b` is the oldest now.
+        // After this use, `b` is the least recently used.
         drop(bring(&cache, "a", 4));
         let held = bring(&cache, "c", 4);
         drop(bring(&cache, "d", 1));
@@ -202,7 +202,7 @@ mod tests {
         fs::write(&half.path, "half").unwrap();
         drop(half);
         assert_eq!(files(folder.path()), 0);
-        // Another user has another file.
+        // Each user has a separate file.
         let other = cache.hold((Some(7), "a".to_owned()));
         assert_ne!(other.path, cache.hold(key("a")).path);
     }

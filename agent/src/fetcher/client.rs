@@ -31,8 +31,8 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 type Pool = Client<HttpsConnector<Connector>, Full<Bytes>>;
 
-/// Created at first use, and again when the CA file has changed, as the agent's credentials do in
-/// a CA rotation. The time is that file's.
+/// The pool and the CA file's modification time. The pool is created at first use, and again when
+/// that file changes, as the agent's credentials do in a CA rotation.
 type Cached = Mutex<Option<(Option<SystemTime>, Pool)>>;
 
 /// An HTTP client with these settings' proxies and certificate authorities.

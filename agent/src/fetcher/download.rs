@@ -1,4 +1,4 @@
-//! `http` and `https`: streamed to disk, with an eye on servers that stall or stop half way.
+//! `http` and `https` downloads, streamed to disk. Detects servers that stall or disconnect midway.
 
 use std::io::Write;
 use std::time::Duration;
@@ -21,7 +21,7 @@ pub(super) fn is_http(uri: &str) -> bool {
 /// Downloads a file and returns its length.
 ///
 /// # Errors
-/// Why not, as a clause, with the number of bytes where it stopped half way.
+/// The reason as a clause, with the number of bytes received if the transfer stopped midway.
 pub(super) async fn download(
     web: &Web,
     uri: &str,
@@ -40,7 +40,7 @@ pub(super) async fn download(
     Ok(received)
 }
 
-/// Streams a body to disk; its length.
+/// Streams a body to disk and returns its length.
 async fn receive(
     mut body: Body,
     partial: &mut Partial,
@@ -66,7 +66,8 @@ async fn receive(
                 size_max,
             });
         }
-        // Straight to the page cache: short, and this is no task of the main loop.
+        // A blocking write is acceptable: it only reaches the page cache, and this task is not the
+        // main loop.
         partial
             .file
             .write_all(&data)

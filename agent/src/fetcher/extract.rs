@@ -1,10 +1,9 @@
-//! Archives: unpacked into the sandbox, and nowhere else.
+//! Extracts archives into the sandbox without letting them write anywhere else.
 //!
-//! An archive is hostile until proven otherwise. Entries with absolute paths or `..`, links that
-//! lead out, devices, pipes, set-user-id bits, and more than there may be of bytes or entries
-//! end the unpacking with a sentence that names the entry. Beyond these checks every path is
-//! opened beneath the sandbox by the kernel, so that links which the archive itself brought lead
-//! nowhere else either.
+//! Archives are untrusted. Absolute paths, `..`, links that point outside, devices, pipes,
+//! set-user-id bits, and too many bytes or entries abort the extraction with a message that names
+//! the entry. In addition, the kernel resolves every path beneath the sandbox, so links created by
+//! the archive itself cannot escape either.
 
 use std::fs::{File, Permissions};
 use std::io::{self, Read, Write};
@@ -21,16 +20,16 @@ use nix::unistd::{UnlinkatFlags, linkat, symlinkat, unlinkat};
 use super::error::{ArchiveEntryError, FetchFileError, FetchWriteError};
 use super::place::{is_inside, is_output};
 
-/// The most entries of one archive.
+/// The maximum number of entries in an archive.
 pub(super) const ENTRIES_MAX: u64 = 1_000_000;
 const SET_ID_BITS: u32 = 0o6000;
 
-/// How an archive is packed.
+/// An archive's format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Tar(Packing),
     Zip,
-    /// One file, packed.
+    /// A single compressed file.
     One(Packing),
 }
 
@@ -49,7 +48,8 @@ const ENDINGS: [(&str, Kind); 11] = [
 ];
 
 impl Kind {
-    /// By the end of a name; `None` when it is no archive. (A `.jar` is wanted whole.)
+    /// The format by file name suffix, or `None` if the file is not an archive. A `.jar` is not
+    /// extracted.
     pub(super) fn of(name: &str) -> Option<Self> {
         let name = name.to_ascii_lowercase();
         ENDINGS
@@ -59,19 +59,19 @@ impl Kind {
     }
 }
 
-/// How much may come out.
+/// Limits on the extracted size.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Limits {
-    /// Bytes in all.
+    /// The maximum total size in bytes.
     pub(super) size_max: u64,
-    /// Bytes that may come out however small the archive is.
+    /// The number of bytes allowed regardless of the archive's size.
     pub(super) free: u64,
-    /// Beyond that: how many times the archive's own size.
+    /// The maximum ratio of extracted size to archive size, beyond `free`.
     pub(super) ratio: u64,
 }
 
 impl Limits {
-    /// Text packs ten to one, and hardly anything real a hundred to one beyond the first GiB.
+    /// Text compresses about 10:1, and hardly any real data 100:1 beyond the first GiB.
     pub(super) const fn of(size_max: u64) -> Self {
         Self {
             size_max,
@@ -121,11 +121,10 @@ impl Budget {
     }
 }
 
-/// Unpacks an open archive of this name into `folder`, as the calling thread's user.
+/// Extracts the open archive called `name` into a directory, as the calling thread's user.
 ///
 /// # Errors
-/// A clause that names the entry. What was unpacked before it stays in the sandbox, whose task
-/// does not start.
+/// A clause that names the entry. Earlier entries stay in the sandbox, and the task does not start.
 pub(super) fn extract(
     archive: File,
     kind: Kind,
@@ -153,7 +152,7 @@ pub(super) fn extract(
         Kind::Zip => unpacker.zip(archive),
         Kind::One(packing) => {
             let stem = name.rsplit_once('.').map_or(name, |(stem, _)| stem);
-            // As `gunzip` does: what was packed had it, too.
+            // The file inherits the archive's mode, as with `gunzip`.
             let mode = metadata.permissions().mode() & 0o777;
             unpacker.file(Path::new(stem), mode, &mut unpacked(archive, packing))
         }
@@ -230,7 +229,8 @@ impl Unpacker {
         Ok(())
     }
 
-    /// The folder that something goes into, made when missing, and its name there.
+    /// Opens the parent directory of `path`, creating it if necessary, and returns it with the file
+    /// name.
     fn parent<'a>(&self, path: &'a Path, links: Links) -> Result<(OwnedFd, &'a Path), Errno> {
         let name = path.file_name().ok_or(Errno::EINVAL)?;
         let mut at = self.open(Path::new("."), links)?;
@@ -245,7 +245,7 @@ impl Unpacker {
                 Err(errno) => return Err(errno),
             }
             so_far.push(part);
-            // From the sandbox again, so that links are judged by where they lead.
+            // Resolve from the sandbox root again, so that links are checked by their targets.
             at = self.open(&so_far, links)?;
         }
         Ok((at, Path::new(name)))
@@ -314,7 +314,7 @@ impl Unpacker {
             let why = ArchiveEntryError::LinkOutside { to: to.to_owned() };
             return Err(refused(path, why));
         }
-        // Counted from where it really lies: no other link may be on the way.
+        // The target was checked relative to this path, so the path must not contain another link.
         let made = self
             .parent(path, Links::Refused)
             .and_then(|(parent, name)| {
@@ -337,10 +337,10 @@ impl Unpacker {
     }
 }
 
-/// Whether links of the archive may be on the way.
+/// Whether a path may traverse links that the archive created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Links {
-    /// As long as they stay in the sandbox.
+    /// Allowed as long as they stay in the sandbox.
     Inside,
     Refused,
 }
@@ -371,7 +371,7 @@ fn checked(path: &Path, sandbox: &Path) -> Result<Option<PathBuf>, FetchFileErro
     Ok(Some(plain))
 }
 
-/// Whether a link at `path` stays in the sandbox: counted in folders, no step above its root.
+/// Whether a link at `path` stays in the sandbox: no component of its target climbs above the root.
 fn stays_inside(path: &Path, to: &Path) -> bool {
     let mut depth = path.components().count() - 1;
     for part in to.components() {
@@ -419,7 +419,7 @@ mod tests {
         ratio: 100,
     };
 
-    /// What a tar archive of one entry after another is answered with.
+    /// Builds a tar archive with `add`, extracts it and returns the result.
     fn unpack(
         add: impl FnOnce(&mut tar::Builder<File>),
     ) -> (tempfile::TempDir, Result<(), FetchFileError>) {
@@ -441,7 +441,7 @@ mod tests {
         (folder, done)
     }
 
-    /// An entry whose name and link may be anything, which the builder itself would refuse.
+    /// An entry with an arbitrary name and link target, which the builder would reject.
     fn raw(
         kind: tar::EntryType,
         name: &str,
@@ -515,7 +515,7 @@ mod tests {
     #[test]
     fn links_of_the_archive_itself_are_no_way_out() {
         use tar::EntryType as Type;
-        // `d/e/f` is `a`, so a link there lies one folder deep and not three.
+        // `d/e/f` resolves to `a`, so a link in it is one directory deep, not three.
         let entries = [
             raw(Type::Directory, "a", "", 0o755, b""),
             raw(Type::Symlink, "d/e/f", "../../a", 0o777, b""),
@@ -559,8 +559,8 @@ mod tests {
     #[test]
     fn every_packing_is_understood() {
         let archives = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/archives");
-        // Those called `many` are several streams, cut within their first entries; that of bzip2
-        // has an empty one among them, that of zstd comes from `pzstd`.
+        // The files called `many` consist of several streams, split within their first entries. The
+        // bzip2 file includes an empty stream, and the zstd file comes from `pzstd`.
         for name in [
             "a.tar.gz",
             "a.tar.bz2",

@@ -1,4 +1,5 @@
-//! Files of this machine: copied as the task's user, who may have no more fetched than read.
+//! Local files. They are copied as the task's user, so a task can fetch only files that its user
+//! can read.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -34,7 +35,7 @@ pub(super) fn copy(
 /// The kernel lets every thread of the agent into `/proc/self`, whatever its user, and from there
 /// to all files that the agent has open.
 fn open(source: &Path) -> Result<File, FetchFileError> {
-    // Not blocking: opening a pipe by mistake must not hold a fetch for ever.
+    // Non-blocking, so that opening a pipe by mistake cannot hang the fetch.
     let how = OpenHow::new()
         .flags(OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_NOCTTY | OFlag::O_CLOEXEC)
         .resolve(ResolveFlag::RESOLVE_NO_MAGICLINKS);
@@ -50,7 +51,7 @@ fn open(source: &Path) -> Result<File, FetchFileError> {
     }
 }
 
-/// The mode of a copy: that of the original, and what is asked for.
+/// The mode of a copy: the original's, plus the executable bits if requested.
 pub(super) const fn mode(of_original: u32, executable: bool) -> u32 {
     of_original & 0o777 | 0o400 | if executable { 0o111 } else { 0 }
 }

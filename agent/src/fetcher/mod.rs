@@ -1,11 +1,11 @@
-//! The fetcher: brings the files that a task names into its sandbox before it starts.
+//! The fetcher: puts the files that a task names into its sandbox before the task starts.
 //!
-//! - [`place`]: where a file goes. [`local`]: files of this machine.
+//! - [`place`]: destination paths. [`local`]: local files.
 //! - [`download`]: `http(s)`, over the connections of [`client`], which image pulls use too.
 //!   [`proxy`] chooses a proxy, and [`trust`] verifies servers.
 //! - [`cache`]: one download for many tasks. [`extract`]: archives.
 //!
-//! A failed fetch fails the launch with the URI and the reason; nothing half-fetched is left.
+//! A failed fetch fails the launch with the URI and the reason, and leaves no partial file.
 
 mod cache;
 mod client;
@@ -38,21 +38,21 @@ use extract::{Kind, Limits};
 use place::{Partial, base_name, output_name};
 pub use proxy::Proxies;
 
-/// User, group and groups to fetch as.
+/// The uid, gid and supplementary groups to fetch as.
 pub(crate) type Switch = (u32, u32, Vec<u32>);
 
-/// What an operator may set.
+/// The fetcher's operator-configurable settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetcherSettings {
     /// The largest file, and the most that one archive may unpack to, in bytes.
     pub size_max: u64,
-    /// The size of the cache in bytes, beside files in use (Mesos' `--fetcher_cache_size`).
+    /// The size of the cache in bytes, excluding files in use (Mesos' `--fetcher_cache_size`).
     pub cache_size: u64,
-    /// How long a server may say nothing (Mesos' `--fetcher_stall_timeout`).
+    /// How long a server may send no data (Mesos' `--fetcher_stall_timeout`).
     pub stall_timeout: Duration,
     /// A PEM file of certificate authorities to trust besides those of the machine.
     pub authorities: Option<PathBuf>,
-    /// The proxies to go through; `None`: those that the agent's environment names.
+    /// The proxies to use. With `None`, they are read from the agent's environment.
     pub proxies: Option<Proxies>,
 }
 
@@ -68,7 +68,7 @@ impl Default for FetcherSettings {
     }
 }
 
-/// Brings files into sandboxes.
+/// Fetches files into sandboxes.
 #[derive(Debug, Clone)]
 pub(crate) struct Fetcher {
     settings: FetcherSettings,
@@ -82,7 +82,7 @@ impl Fetcher {
     /// A fetcher with an empty cache below `work_dir`.
     ///
     /// # Errors
-    /// Why the cache's folder cannot be used.
+    /// The cache directory cannot be used.
     pub(crate) fn new(
         settings: FetcherSettings,
         cluster: allotment_security::Credentials,
@@ -101,10 +101,10 @@ impl Fetcher {
         (self.settings.cache_size, self.cache.used_bytes())
     }
 
-    /// Brings all of `uris` into `sandbox`, owned by `user`.
+    /// Fetches all of `uris` into `sandbox`, owned by `user`.
     ///
     /// # Errors
-    /// A sentence with the URI and the reason.
+    /// A message with the URI and the reason.
     pub(crate) async fn fetch(
         &self,
         uris: &[Uri],
@@ -143,7 +143,7 @@ impl Fetcher {
         user: Option<&Switch>,
     ) -> Result<(), FetchFileError> {
         let target = sandbox.join(output_name(uri, sandbox)?);
-        // An executable is wanted as it is (Mesos, `fetcher.md`).
+        // An executable is never extracted (Mesos, `fetcher.md`).
         let kind = if uri.extract && !uri.executable {
             Kind::of(base_name(&uri.value))
         } else {
@@ -155,7 +155,7 @@ impl Fetcher {
             return match kind {
                 None => Ok(()),
                 Some(kind) => {
-                    // Not blocking: another task of the user may have put a pipe there.
+                    // Non-blocking, because another task of the user may have put a pipe there.
                     let mut how = File::options();
                     how.read(true)
                         .custom_flags(nix::libc::O_NONBLOCK | nix::libc::O_NOFOLLOW);
@@ -166,7 +166,8 @@ impl Fetcher {
         }
         let key = (user.map(|(uid, ..)| *uid), uri.value.clone());
         let held = self.cache.hold(key);
-        // Whoever is first brings it. Should its task be killed meanwhile, the next one does.
+        // The first task to get here fetches the file. If it is killed meanwhile, the next one
+        // takes over.
         held.size
             .get_or_try_init(|| async {
                 let partial = Partial::create(&held.path, None)?;
@@ -182,7 +183,7 @@ impl Fetcher {
         }
     }
 
-    /// Brings a file from where its URI says; its length.
+    /// Downloads or copies the file that `uri` names, and returns its length.
     async fn bring(
         &self,
         uri: &Uri,
@@ -207,7 +208,7 @@ impl Fetcher {
             .await
     }
 
-    /// The web as images come over it: by the same proxies, with the same authorities.
+    /// The HTTP client for image pulls, with the same proxies and certificate authorities.
     pub(crate) fn web(&self) -> Web {
         self.web.clone()
     }
@@ -247,7 +248,7 @@ impl Fetcher {
     }
 }
 
-/// The path that a URI without `http` names.
+/// The local path that a non-HTTP URI names.
 fn source_path(uri: &str) -> Result<&Path, FetchFileError> {
     let path = match uri.split_at_checked(7) {
         Some((scheme, path)) if scheme.eq_ignore_ascii_case("file://") => path,
@@ -264,7 +265,7 @@ fn source_path(uri: &str) -> Result<&Path, FetchFileError> {
     })
 }
 
-/// Runs `work` on a thread of its own, which may take on a task's user for good.
+/// Runs `work` on a dedicated thread, which may permanently switch to a task's user.
 async fn on_a_thread<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, FetchFileError> + Send + 'static,
 ) -> Result<T, FetchFileError> {
@@ -278,8 +279,8 @@ async fn on_a_thread<T: Send + 'static>(
     result.await.unwrap_or(Err(FetchFileError::Aborted))
 }
 
-/// Makes the calling thread touch files as the task's user, for good: what the user may not read,
-/// its tasks may not have fetched.
+/// Permanently makes the calling thread access files as the task's user, so that a task cannot
+/// fetch a file that its user cannot read.
 fn become_user(user: Option<&Switch>) -> Result<(), FetchFileError> {
     let Some((uid, gid, groups)) = user else {
         return Ok(());
@@ -287,7 +288,7 @@ fn become_user(user: Option<&Switch>) -> Result<(), FetchFileError> {
     act_as(*uid, *gid, groups).map_err(|errno| FetchFileError::SwitchUser { errno })
 }
 
-/// Does `work` with the file permissions of the task's user.
+/// Runs `work` with the file permissions of the task's user.
 fn as_user<T>(user: Option<&Switch>, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     with_fs_user(user, work)?
 }

@@ -1,4 +1,4 @@
-//! Where a fetched file goes, and files that are there only once they are whole.
+//! Destination paths of fetched files, and partial files that are deleted unless completed.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
@@ -10,7 +10,7 @@ use super::error::{FetchFileError, FetchWriteError};
 use super::{Switch, as_user};
 use crate::core::launch::Uri;
 
-/// Where a file goes, relative to the sandbox.
+/// A file's destination, relative to the sandbox.
 pub(super) fn output_name(uri: &Uri, sandbox: &Path) -> Result<PathBuf, FetchFileError> {
     let name = uri
         .output_file
@@ -39,7 +39,7 @@ pub(super) fn base_name(uri: &str) -> &str {
         .unwrap_or_default()
 }
 
-/// Whether a path names something below where it starts.
+/// Whether a path is relative and stays below its base directory.
 pub(super) fn is_inside(path: &Path) -> bool {
     let plain = |part| matches!(part, Component::Normal(_));
     !path.as_os_str().is_empty()
@@ -47,13 +47,13 @@ pub(super) fn is_inside(path: &Path) -> bool {
         && path.components().all(plain)
 }
 
-/// Whether the task's own output is written there.
+/// Whether `path` is the task's stdout or stderr file.
 pub(super) fn is_output(path: &Path, sandbox: &Path) -> bool {
     let is_among = |names: [&str; 2]| names.map(Path::new).contains(&path);
     is_among(HIDDEN) || (is_among(PLAIN) && !are_hidden(sandbox))
 }
 
-/// A file that disappears unless it is finished.
+/// A file that is deleted on drop unless it was finished.
 #[derive(Debug)]
 pub(super) struct Partial {
     pub(super) file: File,
@@ -63,7 +63,7 @@ pub(super) struct Partial {
 }
 
 impl Partial {
-    /// Makes the file and the folders above it, all of them the user's.
+    /// Creates the file and its parent directories, all owned by the user.
     pub(super) fn create(path: &Path, user: Option<&Switch>) -> Result<Self, FetchFileError> {
         // As the user, whose other tasks and earlier archives can put links into the sandbox.
         let made = as_user(user, || {
@@ -86,7 +86,7 @@ impl Partial {
         })
     }
 
-    /// It is whole and stays.
+    /// Marks the file as complete, so that it is kept.
     pub(super) fn finish(mut self, mode: u32) -> Result<(), FetchFileError> {
         let mode = fs::Permissions::from_mode(mode);
         as_user(self.user.as_ref(), || self.file.set_permissions(mode)).map_err(FetchWriteError)?;

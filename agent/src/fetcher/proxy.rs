@@ -1,4 +1,4 @@
-//! Proxies between this machine and the web, named by the agent's environment as for curl.
+//! HTTP proxies, configured by the agent's environment as for curl.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -7,21 +7,20 @@ use allotment_images::web::login_in;
 use http::{HeaderValue, Uri};
 use url::Url;
 
-/// Which proxies to ask for files. This machine itself is always asked directly.
+/// The proxies for downloads. Requests to localhost always bypass them.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Proxies {
     /// For `http://`; `host:port`, with or without `http://` and `user:password@`.
     pub http: Option<String>,
     /// For `https://`, through a tunnel.
     pub https: Option<String>,
-    /// Who is asked directly, separated by commas: names with all below them, addresses, networks
-    /// such as `10.0.0.0/8`, or `*`.
+    /// Comma-separated hosts that bypass the proxy: domains with their subdomains, addresses,
+    /// networks such as `10.0.0.0/8`, or `*`.
     pub none: String,
 }
 
 impl Proxies {
-    /// Those of `http_proxy`, `https_proxy`, `all_proxy` and `no_proxy`, in small letters or
-    /// capitals.
+    /// Reads `http_proxy`, `https_proxy`, `all_proxy` and `no_proxy`, in lower or upper case.
     pub(super) fn from_environment() -> Self {
         let get = |name: &str| {
             let names = [name.to_owned(), name.to_ascii_uppercase()];
@@ -40,7 +39,7 @@ impl Proxies {
         }
     }
 
-    /// The proxy to ask for `uri`; `None`: nobody stands between.
+    /// The proxy for `uri`, or `None` for a direct connection.
     ///
     /// # Errors
     /// The proxy's address is invalid.
@@ -81,7 +80,7 @@ impl Proxies {
     }
 }
 
-/// Whether an address is of a network such as `10.0.0.0/8`.
+/// Whether an address belongs to a network such as `10.0.0.0/8`.
 fn is_in(ip: IpAddr, network: &str) -> bool {
     let Some((base, length)) = network.split_once('/') else {
         return false;
@@ -141,7 +140,7 @@ impl Proxy {
             let scheme = scheme.to_owned();
             return Err(invalid(ProxyAddressCause::Scheme { scheme }));
         }
-        // With the scheme `http`, an explicit port 80 could not be told from none.
+        // With the scheme `http`, an explicit port 80 would be indistinguishable from no port.
         let url = Url::parse(&format!("proxy://{rest}")).map_err(|error| invalid(error.into()))?;
         let host = url.host_str().unwrap_or_default();
         let address = format!("http://{host}:{}", url.port().unwrap_or(DEFAULT_PORT));

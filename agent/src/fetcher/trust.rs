@@ -36,7 +36,7 @@ pub(super) fn config(
     file: Option<&Path>,
     cluster: &Credentials,
 ) -> Result<ClientConfig, FetchTlsError> {
-    // A damaged or empty system store shows when a server is not trusted.
+    // A corrupt or empty system store is reported later, as an untrusted server.
     let mut verifier = Verifier::new(rustls_native_certs::load_native_certs().certs);
     verifier.cluster = cluster.clone();
     if let Some(path) = file {

@@ -57,7 +57,7 @@ pub(super) fn check_roots(resources: &Resources, work_dir: &Path) -> Result<(), 
     Ok(())
 }
 
-/// The root without links, or what is wrong with it.
+/// Validates a disk's root and returns its canonical path.
 fn check_root(
     disk: &DiskSource,
     work_dir: &Path,
@@ -108,7 +108,7 @@ fn check_root(
     Ok(root)
 }
 
-/// A path without links, as far as it exists yet.
+/// Resolves the links in the part of `path` that already exists.
 fn resolved(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let real = path.ancestors().find_map(|above| {

@@ -1,4 +1,4 @@
-//! Checks of tasks: real ones of real servers and commands; `times`: their timings on virtual time.
+//! Task checks against real servers and commands. `times` tests their timing on virtual time.
 
 mod times;
 
@@ -31,8 +31,8 @@ async fn real_servers_are_probed_over_http_and_tcp() {
     let port = u32::from(listener.local_addr().unwrap().port());
     let server = std::thread::spawn(move || {
         use std::io::{Read, Write};
-        // TCP probes say nothing. The second one tells that the first was taken in; until then
-        // the task is healthy, so that it lives to report it.
+        // TCP probes send no data. The second probe shows that the first result was processed.
+        // Until then the task is healthy, so it lives to report it.
         let (mut n_silent, mut n_refused) = (0, 0);
         while n_refused < 2 {
             let (mut connection, _) = listener.accept().unwrap();

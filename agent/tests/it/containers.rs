@@ -60,7 +60,7 @@ async fn a_task_starts_with_no_signal_blocked_or_ignored() {
         c.master.launch(vec![look]).await;
         c.master.end("signals").await;
         let stdout = std::fs::read_to_string(c.sandbox("signals").join("stdout")).unwrap();
-        // 32 and 33 are the C library's own, which it lets nobody change.
+        // Signals 32 and 33 are reserved by the C library and cannot be changed.
         let own = 0b11_u64 << 31;
         for line in stdout.lines() {
             let (name, mask) = line.split_once(":\t").unwrap();
@@ -198,7 +198,7 @@ async fn a_daemon_that_forked_away_ends_with_its_task() {
     for mode in modes() {
         let mark = format!("MARK_DAEMON_{mode:?}_{}", std::process::id());
         let mut c = Cluster::start(mode).await;
-        // Twice forked, in a session of its own, deaf to SIGTERM.
+        // Double-forked, in its own session, ignoring SIGTERM.
         let daemon = "setsid sh -c 'trap \"\" TERM HUP; (while :; do sleep 0.01; done) &' &";
         let line = format!("export {mark}=1; {daemon} sleep 1000");
         c.master.launch(vec![shell("killed", &line)]).await;
@@ -242,7 +242,7 @@ async fn two_hundred_tasks_at_once_all_end_well() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_killed_while_its_files_are_fetched_never_runs() {
     let mut c = Cluster::start(Mode::Plain).await;
-    // A server that accepts and says nothing.
+    // A server that accepts and never responds.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let mut info = shell("t", "echo ran");
     info.command.as_mut().unwrap().uris = vec![allotment_proto::mesos::command_info::Uri {
@@ -280,7 +280,7 @@ async fn no_descriptor_of_the_agents_reaches_a_task() {
             .launch(vec![shell("t", "ls /proc/self/fd | wc -l")])
             .await;
         c.master.end("t").await;
-        // stdin, stdout, stderr and the one that lists.
+        // stdin, stdout, stderr and the descriptor of the listing itself.
         assert_eq!(c.stdout("t").trim(), "4");
         c.agent.stop().await;
     }
@@ -311,7 +311,7 @@ async fn an_init_serves_the_next_task_unless_it_was_sent_a_signal() {
     c.master.launch(vec![shell("next", "echo $PPID")]).await;
     let next = c.master.end("next").await.exit.unwrap();
     assert_eq!(c.stdout("hog"), c.stdout("next"), "one init for both");
-    // What it used is its own.
+    // Resource usage is accounted per task.
     assert!(hog.user_cpu_ns > 5 * next.user_cpu_ns, "{hog:?} {next:?}");
     // The kernel counts the init's own pages for a child until it executes, so compare the two.
     let more = hog.max_rss_bytes.saturating_sub(next.max_rss_bytes);
@@ -326,7 +326,7 @@ async fn an_init_serves_the_next_task_unless_it_was_sent_a_signal() {
     c.master.launch(vec![shell("after", "echo $PPID")]).await;
     c.master.end("after").await;
     assert_ne!(c.stdout("after"), c.stdout("killed"), "a new one");
-    // When nothing is to be done they go.
+    // Idle init processes exit.
     let init: i32 = c.stdout("after").trim().parse().unwrap();
     until("it has gone", || {
         !std::fs::exists(format!("/proc/{init}")).unwrap()
@@ -343,7 +343,7 @@ async fn output_is_put_aside_when_it_is_large_and_the_oldest_goes() {
             config.log_files_max = 2;
         })
         .await;
-        // Six times the bound and a bit; both ways of naming one's output.
+        // A little over six times the limit, written both to the descriptor and to `/dev/stdout`.
         let line = "seq 60000; echo last > /dev/stdout; echo err >&2";
         let mut own = shell("own", line);
         own.command.as_mut().unwrap().environment = Some(allotment_proto::mesos::Environment {
@@ -353,7 +353,7 @@ async fn output_is_put_aside_when_it_is_large_and_the_oldest_goes() {
                 ..Default::default()
             }],
         });
-        // A folder in the way of the first file that is put aside.
+        // A directory blocks the name of the first rotated file.
         let blocked = shell("blocked", &format!("mkdir -p stdout.1/x; {line}"));
         c.master.launch(vec![shell("t", line), own, blocked]).await;
         for id in ["t", "own", "blocked"] {

@@ -35,7 +35,7 @@ fn the_first_registration_has_no_id_and_every_later_one_has() {
             },
         },
     );
-    // Durable before anything else happens.
+    // The id is persisted before anything else happens.
     assert_eq!(step.persist.len(), 1);
     a.disconnects();
     a.wait(secs(1));
@@ -116,7 +116,7 @@ fn updates_of_a_task_go_one_at_a_time_and_are_repeated_with_back_off() {
     }
     a.acknowledge(&running);
     let finished = a.update("t", TaskState::TaskFinished);
-    // Someone else's acknowledgement changes nothing.
+    // An acknowledgement for another update changes nothing.
     a.acknowledge(&running);
     a.nothing_else();
     a.acknowledge(&finished);
@@ -318,7 +318,7 @@ fn an_agent_that_leaves_tells_how_tasks_ended_before_it_says_farewell() {
         let container = a.starts("t");
         a.started(&container);
         let running = a.update("t", TaskState::TaskRunning);
-        // Its end waits behind that.
+        // The terminal update is queued behind that one.
         a.exits(&container, 0);
         a.feed(Input::Stop);
         a.nothing_else();
@@ -326,7 +326,8 @@ fn an_agent_that_leaves_tells_how_tasks_ended_before_it_says_farewell() {
             a.acknowledge(&running);
             a.update("t", TaskState::TaskFinished);
         } else {
-            // Not for ever: the master tells the framework then.
+            // The agent does not wait forever. After the timeout, the master notifies the
+            // framework.
             a.wait(secs(2) - Duration::from_millis(1));
             a.nothing_else();
             a.wait(Duration::from_millis(1));
@@ -384,7 +385,7 @@ fn the_fuller_the_disk_the_earlier_sandboxes_go() {
         Effect::Collect { sandbox, .. } => sandbox.container,
         other => panic!("{other:?}"),
     };
-    // A tenth is to stay free and half is used: four tenths of the hour are left.
+    // A tenth must stay free and half is used, so sandboxes are kept for four tenths of the hour.
     a.feed(Input::DiskUsage { used_permille: 500 });
     for _ in 0..23 {
         a.wait(secs(60));
@@ -398,7 +399,7 @@ fn the_fuller_the_disk_the_earlier_sandboxes_go() {
     a.exits(&container, 0);
     a.acknowledged_update("u", TaskState::TaskFinished);
     a.nothing_else();
-    // Nothing is left to keep free, and still its output can be fetched.
+    // There is no headroom left, but the task's output can still be fetched for a while.
     a.feed(Input::DiskUsage { used_permille: 900 });
     for _ in 0..9 {
         a.wait(secs(60));
@@ -410,7 +411,7 @@ fn the_fuller_the_disk_the_earlier_sandboxes_go() {
     assert_eq!(collects(&mut a), container);
 }
 
-/// What may happen to an agent, in any order.
+/// An event that can happen to an agent, in any order.
 #[derive(Debug, Clone)]
 enum Happening {
     Launch {
@@ -424,9 +425,9 @@ enum Happening {
     Reconnect,
     Wait(u16),
     Shutdown,
-    /// The agent's process ends and another goes on.
+    /// The agent's process dies and a new one recovers.
     Crash,
-    /// The same between writing a launch down and acting on it.
+    /// A crash between persisting a launch and acting on it.
     CrashInLaunch(u8),
 }
 
@@ -445,12 +446,12 @@ fn happening() -> impl Strategy<Value = Happening> {
     ]
 }
 
-/// The books of an observer who sees only effects.
+/// A model of the agent's state, built only from its effects.
 #[derive(Default)]
 struct Observer {
     live: Vec<(ContainerId, allotment_types::Resources)>,
     begun: std::collections::BTreeSet<ContainerId>,
-    /// Those of them whose programs run.
+    /// The containers whose programs are running.
     running: std::collections::BTreeSet<ContainerId>,
     /// The update in flight of each task.
     in_flight: Vec<TaskStatus>,
@@ -458,9 +459,10 @@ struct Observer {
 }
 
 impl Observer {
-    /// Another run goes on; the containerizer tells it what became of every container it knows.
+    /// Restarts the agent. The containerizer reports the state of every container that the agent
+    /// knows.
     fn crash(&mut self, a: &mut Agent) {
-        // Those whose end was written down are nobody's business any more.
+        // Containers whose exit was persisted need no recovery.
         let known = a.checkpoint().containers();
         a.dies_and_returns();
         self.in_flight.clear();
@@ -531,7 +533,7 @@ impl Observer {
                 | Effect::Stopped => {}
             }
         }
-        // Free plus what live containers hold is everything, exactly.
+        // Free resources plus those of live containers equal the total exactly.
         let overview = agent.core.overview();
         let held = self
             .live
@@ -588,7 +590,7 @@ proptest! {
                 Happening::Crash => seen.crash(&mut a),
                 Happening::CrashInLaunch(id) => {
                     a.launch(vec![task(&format!("t{id}"), "cpus:1; mem:100")]);
-                    // Written down, and no more.
+                    // The launch was persisted, but none of its effects ran.
                     a.effects.clear();
                     seen.crash(&mut a);
                 }
@@ -602,7 +604,7 @@ proptest! {
             }
             seen.watch(&mut a);
         }
-        // Quiet: everything ends, everything is acknowledged, nothing is left.
+        // Drain: all tasks exit, all updates are acknowledged, and nothing is left.
         let session = a.session;
         a.feed(Input::Disconnected { session });
         a.wait(secs(8));

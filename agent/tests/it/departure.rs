@@ -1,4 +1,4 @@
-//! An agent's core leaves by itself, on virtual time.
+//! An agent's core unregisters on its own initiative, on virtual time.
 
 use allotment_agent::core::{Departure, Effect, ExitPolicy, Input};
 use allotment_proto::allot;

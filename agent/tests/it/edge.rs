@@ -1,4 +1,4 @@
-//! The agent's edge: its session with a master, its files, what it fetches and serves.
+//! The agent's I/O layer: its session with a master, its files, fetching and serving.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -90,7 +90,7 @@ async fn a_broken_session_is_made_good_by_registering_again() {
         again.frameworks[0].id.as_ref().expect("an id").value,
         FRAMEWORK
     );
-    // The update nobody acknowledged comes again, the same.
+    // The unacknowledged update is resent unchanged.
     assert_eq!(c.master.running("t").await.uuid, running.uuid);
     c.master.acknowledge(&running).await;
     c.master.acknowledges = true;
@@ -162,7 +162,7 @@ async fn an_image_is_refused_without_isolation() {
     let mut image = program("image", &["true"]);
     image.container = Some(Box::new(allotment_proto::mesos::ContainerInfo {
         docker: Some(allotment_proto::mesos::container_info::DockerInfo {
-            // Nobody is asked there: this agent could not run it.
+            // The registry is never contacted, because this agent could not run the image.
             image: "127.0.0.1:1/x".to_owned(),
             ..Default::default()
         }),
@@ -281,7 +281,7 @@ async fn a_follower_sees_everything_up_to_the_end_and_then_ends() {
     }
     assert_eq!(rest, "two\nthree\n");
     c.master.end("t").await;
-    // Following what has ended just reads it.
+    // Following a terminated task only reads its output.
     let again = read(&mut files, read_request("t", "stdout", true)).await;
     assert_eq!(again.expect("it"), "one\ntwo\nthree\n");
     c.agent.stop().await;
@@ -295,7 +295,8 @@ async fn a_follower_goes_on_in_the_next_file_and_loses_and_repeats_nothing() {
     })
     .await;
     let mut files = c.files().await;
-    // In bursts and byte by byte, so that files end while they are read and while they are not.
+    // Write in bursts and in small pieces, so that files rotate both while they are being read and
+    // while they are not.
     let line = "echo 0; while [ ! -e go ]; do sleep 0.01; done; seq 3000; sleep 0.1; \
                 for i in $(seq 3001 3300); do echo $i; done; sleep 0.3; exec seq 3301 6000";
     let whole: String = (0..=6000).map(|i| format!("{i}\n")).collect();
@@ -308,12 +309,12 @@ async fn a_follower_goes_on_in_the_next_file_and_loses_and_repeats_nothing() {
         assert!(!chunk.gap(), "after {} bytes", text.len());
         begins.push((text.len(), chunk.file, chunk.offset));
         text.push_str(std::str::from_utf8(&chunk.data).expect("text"));
-        // It reads the first file, so nothing may be put aside unread.
+        // The follower is reading the first file, so no file can be rotated out unread.
         fs::write(c.sandbox("t").join("go"), "").expect("go");
     }
     assert!(text == whole, "{} of {} bytes", text.len(), whole.len());
     c.master.end("t").await;
-    // Who was cut off goes on from any place, whatever that file is called by now.
+    // A disconnected reader can resume from any offset, whatever the file is called by now.
     let numbers: std::collections::BTreeSet<_> = begins.iter().map(|(_, file, _)| file).collect();
     assert!(numbers.len() > 5, "{numbers:?}");
     for (at, file, offset) in begins {
@@ -401,7 +402,7 @@ async fn a_framework_that_is_gone_takes_its_tasks_along_silently() {
         support::marked_processes(&mark).is_empty()
     })
     .await;
-    // What the task held is free again.
+    // The task's resources are free again.
     let mut whole = program("whole", &["true"]);
     whole.resources = allotment_proto::convert::resources_to_wire(
         &"cpus:64; mem:16384".parse().expect("resources"),

@@ -1,5 +1,5 @@
-//! Custom executors as processes of their own: one in Python that speaks Mesos' executor API over
-//! HTTP, well and badly. Whatever it does, the agent and its neighbours go on.
+//! Custom executors as separate processes: a Python executor that uses Mesos' HTTP executor API,
+//! correctly and incorrectly. The agent and other tasks must be unaffected.
 
 use std::fs;
 use std::path::PathBuf;
@@ -29,7 +29,7 @@ fn program() -> String {
     )
 }
 
-/// The executor in Python, with a way of misbehaving.
+/// The Python executor, with a misbehaviour selected by `mode`.
 fn python(executor: &str, mode: &str) -> mesos::ExecutorInfo {
     let command = mesos::CommandInfo {
         shell: Some(false),
@@ -56,7 +56,7 @@ fn hosted(name: &str, what: &str, executor: &mesos::ExecutorInfo) -> TaskInfo {
     }
 }
 
-/// What must still work after anything.
+/// Checks that another task still runs normally.
 async fn a_neighbour_works(c: &mut Cluster, id: &str) {
     c.master.launch(vec![shell(id, "echo well")]).await;
     let end = c.master.end(id).await;
@@ -104,7 +104,7 @@ async fn one_executor_in_python_runs_many_tasks_one_after_the_other_and_at_once(
         ];
         c.master.launch(tasks).await;
         let running = c.master.running("stays").await;
-        // What the executor says is passed on as it is, and completed.
+        // The executor's status is forwarded unchanged, with missing fields filled in.
         assert_eq!(running.data(), &[0, 255]);
         assert_eq!(running.labels.unwrap().labels[0].key, "k");
         assert_eq!(running.executor_id.unwrap().value, "e");
@@ -123,7 +123,7 @@ async fn one_executor_in_python_runs_many_tasks_one_after_the_other_and_at_once(
         c.master.kill("stays", None).await;
         let end = c.master.end("stays").await;
         assert_eq!(end.state(), TaskState::TaskKilled, "{end:?}");
-        // It is there without a task, until it is ended.
+        // The executor keeps running without tasks until it is shut down.
         let message = allot::ExecutorMessage {
             framework_id: framework_id(),
             executor_id: id("e"),
@@ -220,9 +220,9 @@ async fn an_executor_that_does_everything_wrong_harms_nobody() {
         }
         assert_eq!(said("strange type"), "415");
         assert_eq!(said("GET"), "405");
-        // Refused before it is read to its end, which some clients see as a broken pipe.
+        // The request is rejected before it is fully read, which some clients see as a broken pipe.
         assert!(["413", "0"].contains(&said("64 MiB").as_str()), "{log}");
-        // A second terminal update is harmless, and taken as the first one was.
+        // A second terminal update is harmless, and accepted like the first.
         assert!(said("again").starts_with("202"), "{log}");
         // The quiet one is still connected.
         c.master.kill("q", None).await;
@@ -395,7 +395,7 @@ async fn an_executor_without_a_token_is_identified_by_its_container() {
         c.master.running("stays").await;
         assert_eq!(c.master.end("ends").await.state(), TaskState::TaskFinished);
 
-        // Neither a task nor another executor on the same machine can speak for it.
+        // Neither a task nor another executor on the same host can impersonate it.
         let imitation = format!("MESOS_EXECUTOR_ID=old exec python3 {} tokenless", program());
         let mut other = python("other", "");
         other.command = shell("", &imitation).command;
@@ -529,7 +529,7 @@ async fn protobuf_is_spoken_as_well() {
     c.agent.stop().await;
 }
 
-/// A streaming answer, chunk by chunk.
+/// A streaming response, read chunk by chunk.
 struct Stream(hyper::body::Incoming);
 
 impl Stream {

@@ -1,5 +1,4 @@
-//! Custom executors and groups when their agent is killed: they go on, and the next one finds
-//! them.
+//! Custom executors and task groups survive a killed agent, and the next agent recovers them.
 
 use std::fs;
 
@@ -175,7 +174,7 @@ async fn a_task_joins_the_processes_of_its_executor_also_under_the_next_agent() 
     let stdout = a.sandbox("pod").join("tasks/second/stdout");
     let said = || fs::read_to_string(&stdout).unwrap_or_default();
     until("it sees the first one's", || said().contains("sleep 4242")).await;
-    // The first one's end is not the other's.
+    // Killing the first task does not affect the other.
     a.master.kill("first", None).await;
     assert_eq!(a.master.end("first").await.state(), TaskState::TaskKilled);
     a.master.kill("second", None).await;

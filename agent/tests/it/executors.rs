@@ -63,7 +63,7 @@ fn an_update_is_acknowledged_once_it_is_written_down_and_frees_what_the_task_hel
         "cpus:2.5; mem:928; ports:[31000-31009]"
     );
     a.executor_says("e", &token, status("t", TaskState::TaskFinished, 2));
-    // The container shrinks; the update waits for the first one's acknowledgement.
+    // The container shrinks. The update waits for the first one's acknowledgement.
     match a.next() {
         Effect::Resize { resources, .. } => assert_eq!(resources.to_string(), "cpus:0.5; mem:32"),
         other => panic!("{other:?}"),
@@ -113,7 +113,7 @@ fn a_second_terminal_update_is_acknowledged_and_changes_nothing() {
     a.event(stream, EventType::Acknowledged);
     a.answered(Ok(()));
     let free = a.core.overview().free;
-    // Another one, while the first waits for the framework and after that has it.
+    // Further terminal updates, both before and after the framework acknowledges the first.
     for uuid in [2, 1, 3] {
         a.executor_says("e", &token, status("t", TaskState::TaskFailed, uuid));
         a.event(stream, EventType::Acknowledged);
@@ -126,7 +126,7 @@ fn a_second_terminal_update_is_acknowledged_and_changes_nothing() {
     let overview = a.core.overview();
     assert_eq!(overview.free, free);
     assert_eq!(overview.counts.finished, 1);
-    // It waits for more, and what it holds can be seen.
+    // The executor waits for more tasks, and its resources are reported as idle.
     assert_eq!(overview.idle_executors, 1);
     assert_eq!(overview.held_idle, a.settings.resources.minus(&free));
 }
@@ -148,7 +148,7 @@ fn nobody_speaks_for_an_executor_without_its_token() {
     }
     a.calls("e", Some(&others), call::Type::Subscribe, |_| {});
     assert!(matches!(a.refused(), CallRefusal::Forbidden(_)));
-    // The one that is connected still is.
+    // The subscribed executor stays connected.
     a.executor_says("e", &token, status("t", TaskState::TaskRunning, 1));
     a.update("t", TaskState::TaskRunning);
 }
@@ -210,7 +210,7 @@ fn a_kill_goes_to_the_executor_and_one_it_never_heard_of_ends_at_once() {
     assert!(matches!(a.next(), Effect::Resize { .. }));
     let update = a.update("u", TaskState::TaskKilled);
     assert_eq!(update.reason(), Reason::TaskKilledDuringLaunch);
-    // It has nothing to do any more, and hears so when it comes.
+    // The executor has no tasks left, and is notified when it subscribes.
     let token = executor::token(&launch);
     let stream = a.subscribes("f", &token);
     a.event(stream, EventType::Shutdown);
@@ -310,7 +310,7 @@ fn an_executor_outlives_the_agent_and_brings_what_was_not_acknowledged() {
         &custom("e", "cpus:0.5;mem:32"),
     )]);
     let free = a.core.overview().free;
-    // The launch of `u` is written down and lost on its way.
+    // The launch of `u` is persisted, but never reaches the executor.
     a.dies_and_returns();
     let register = a.is_back();
     assert_eq!(register.executors.len(), 1);
@@ -334,7 +334,7 @@ fn an_executor_outlives_the_agent_and_brings_what_was_not_acknowledged() {
     assert!(matches!(a.next(), Effect::Resize { .. }));
     a.update("t", TaskState::TaskFinished);
     a.event(stream, EventType::Acknowledged);
-    // A second time might start it twice: it is the framework's to say.
+    // Resending the launch could start the task twice, so the framework must decide.
     assert!(matches!(a.next(), Effect::Resize { .. }));
     let dropped = a.update("u", TaskState::TaskLost);
     assert_eq!(dropped.reason(), Reason::AgentRestarted);
@@ -491,7 +491,7 @@ fn a_task_that_fails_takes_its_group_along_and_one_that_finishes_does_not() {
     a.killed(&two);
     let update = a.acknowledged_update("u", TaskState::TaskKilled);
     assert!(update.message().contains("group"), "{}", update.message());
-    // The executor is there until its last group is over.
+    // The executor exists until its last group has terminated.
     a.nothing_else();
     assert_eq!(a.core.overview().executors, 1);
     a.exits(&four, 0);

@@ -1,4 +1,4 @@
-//! Files that tasks name: over TLS, out of archives, from the cache.
+//! Fetching the URIs of tasks: TLS, archives and the cache.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -99,7 +99,7 @@ fn serve(body: &'static [u8], delay: Duration) -> (String, Arc<AtomicUsize>) {
 #[tokio::test(flavor = "multi_thread")]
 async fn tasks_share_one_download_through_the_cache() {
     let mut c = Cluster::start(Mode::Plain).await;
-    // Slow enough for all of them to want it at the same time.
+    // Slow enough that all tasks request the file concurrently.
     let (url, asked) = serve(b"shared", Duration::from_millis(200));
     let cached = Uri {
         cache: Some(true),
@@ -151,7 +151,7 @@ async fn a_server_that_stalls_is_named_with_what_it_sent() {
     c.agent.stop().await;
 }
 
-/// Answers each request with what `answer` makes of its head.
+/// Responds to each request with the result of `answer` for its head.
 fn answering(answer: impl Fn(&str) -> String + Send + 'static) -> std::net::SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("an address");
@@ -266,8 +266,9 @@ async fn a_copy_from_the_cache_has_the_mode_of_the_original() {
     c.agent.stop().await;
 }
 
-/// A server of `localhost` and `files.example` with a certificate of its own, and the file that
-/// holds this. It answers a CONNECT as a proxy does, and everything else over TLS.
+/// Starts a server for `localhost` and `files.example` with a self-signed certificate, and returns
+/// its port and the certificate's file. It handles CONNECT like a proxy, and everything else over
+/// TLS.
 async fn secured(folder: &Path) -> (u16, PathBuf) {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let names = ["localhost", "files.example"].map(str::to_owned);
@@ -334,7 +335,7 @@ async fn https_is_trusted_by_the_operators_authorities_only() {
     assert_eq!(end.state(), TaskState::TaskFinished, "{end:?}");
     assert_eq!(c.stdout("trusted"), "secret");
     c.agent.stop().await;
-    // Through a tunnel it is as far away, and as secret.
+    // The same works through a proxy tunnel, still over TLS.
     let mut c = Cluster::with(Mode::Plain, |config| {
         config.fetcher.authorities = Some(pem.clone());
         config.fetcher.proxies = Some(Proxies {

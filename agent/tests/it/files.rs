@@ -1,4 +1,4 @@
-//! Mesos' `/files` over HTTP: what is there is found, and nothing else.
+//! Mesos' `/files` over HTTP: sandbox files are served, and nothing else.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -139,7 +139,7 @@ async fn no_path_leaves_the_sandboxes() {
             assert!(!String::from_utf8_lossy(&body).contains("root:"), "{path}");
         }
     }
-    // Percent signs that stand for nothing (Mesos' CVE-2017-7687) and missing parameters.
+    // Invalid percent escapes (Mesos' CVE-2017-7687) and missing parameters.
     for target in [
         "/files/read?path=%",
         "/files/read?path=%zz",

@@ -1,5 +1,5 @@
-//! What a task of root cannot do from inside its container. Most of it follows a hole that a
-//! container runtime once had; the test names it.
+//! Operations that a root task cannot perform from inside its container. Most tests follow a past
+//! vulnerability of a container runtime, and name it.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -14,7 +14,7 @@ use allotment_proto::mesos::{
 
 use crate::support::{Cluster, Mode, contained, needs_root, shell};
 
-/// Runs one line as root in a container with every isolator; what it printed.
+/// Runs a shell line as root in a container with every isolator, and returns its output.
 async fn inside(line: &str) -> String {
     let mut c = Cluster::start(Mode::Isolated).await;
     c.master.launch(vec![shell("t", line)]).await;
@@ -42,7 +42,7 @@ async fn the_agents_program_is_out_of_reach_cve_2019_5736() {
 async fn the_kernels_settings_and_limits_cannot_be_written() {
     needs_root();
     let before = fs::read_to_string("/proc/sys/kernel/core_pattern").unwrap();
-    // Written back as it is, so that a failure of this test breaks nothing.
+    // The value is written back unchanged, so that a failure of this test breaks nothing.
     let out = inside(
         "pattern=$(cat /proc/sys/kernel/core_pattern)\n\
          (echo \"$pattern\" > /proc/sys/kernel/core_pattern) 2>/dev/null && echo pattern\n\
@@ -76,7 +76,8 @@ async fn the_machines_disks_are_out_of_reach() {
 #[ignore = "needs root"]
 async fn namespaces_cannot_be_made_or_entered() {
     needs_root();
-    // A user namespace would make the task root again; the machine's own are its init's.
+    // A user namespace would give the task full capabilities again. The host's namespaces are those
+    // of its init.
     let out = inside(
         "unshare -U true 2>/dev/null && echo user; unshare -m true 2>/dev/null && echo mounts; \
          nsenter -t 1 -m true 2>/dev/null && echo entered; grep -c '^Seccomp:.*2' /proc/self/status; \

@@ -1,4 +1,4 @@
-//! Tasks that mean harm: the agent and the task beside them go on, and the status says why it
+//! Malicious tasks: the agent and other tasks keep working, and the status reports why the task
 //! ended.
 
 use std::fs;
@@ -10,7 +10,7 @@ use allotment_proto::mesos::{Environment, TaskState, environment};
 
 use crate::support::{self, Cluster, marked_processes, modes, program, shell, until};
 
-/// What must still work after anything.
+/// Checks that another task still runs normally.
 async fn a_neighbour_works(c: &mut Cluster, id: &str) {
     c.master.launch(vec![shell(id, "echo well")]).await;
     let end = c.master.end(id).await;
@@ -42,7 +42,7 @@ async fn a_task_that_fills_its_disk_ends_with_limit_and_use() {
                 "modest",
                 "head -c 1m /dev/zero > f; while [ ! -e end ]; do sleep 0.05; done",
             ),
-            // It asked for none, so that none is counted.
+            // This task requested no disk, so its usage is not limited.
             shell("free", "head -c 9m /dev/zero > big; sleep 0.2"),
         ];
         c.master.launch(tasks).await;
@@ -71,7 +71,8 @@ async fn closing_everything_and_taking_permissions_away_hurts_nobody() {
         c.master.launch(vec![shell("t", line)]).await;
         let end = c.master.end("t").await;
         assert_eq!(end.message(), "Command exited with status 7", "{end:?}");
-        // And for a task of the agent's own user, whose sandbox it must be able to delete.
+        // The same for a task of the agent's own user, whose sandbox the agent must be able to
+        // delete.
         let folder = c.sandbox("t").canonicalize().unwrap();
         a_neighbour_works(&mut c, "beside").await;
         let work_dir = c.work_dir();
@@ -157,8 +158,8 @@ async fn hostile_names_and_environments_are_refused_or_harmless() {
     }
 }
 
-/// Told to die just when they end by themselves: some were faster and some were not, and each has
-/// one end that says what happened.
+/// Tasks are killed just as they exit. Either side may win the race, and each task gets one
+/// terminal update that reports what happened.
 #[tokio::test(flavor = "multi_thread")]
 async fn tasks_that_exit_while_being_killed_have_one_true_end() {
     for mode in modes() {
@@ -182,8 +183,8 @@ async fn tasks_that_exit_while_being_killed_have_one_true_end() {
             let exit = end.exit.as_ref().unwrap();
             match end.state() {
                 TaskState::TaskFinished => assert_eq!(exit.code, Some(0), "{end:?}"),
-                // By its own hand on SIGTERM, by SIGTERM before it knew better, by SIGKILL, or
-                // well although a kill was under way.
+                // The task exited on SIGTERM, died of SIGTERM before installing its handler, died
+                // of SIGKILL, or exited cleanly while the kill was in progress.
                 TaskState::TaskKilled => {
                     let how = (exit.code, exit.signal);
                     let known = [

@@ -1,4 +1,4 @@
-//! Tasks from images: what they find, who they are, and what is left of them.
+//! Tasks with images: their file system, their user, and cleanup.
 
 use std::fs;
 use std::path::Path;
@@ -50,12 +50,12 @@ fn image() -> Made {
         .unwrap()
 }
 
-/// Perl without a module: answers everything on port 80 with a line.
+/// A Perl server without modules, which answers every request on port 80 with one line.
 const SERVER: &str = "socket(S, 2, 1, 6) and bind(S, pack(\"Sna4x8\", 2, 80, \"\\0\" x 4)) and \
                       listen(S, 9) or die $!; while (accept(C, S)) { sysread(C, $r, 4096); \
                       syswrite(C, \"HTTP/1.0 200 OK\\r\\n\\r\\nhello\\n\"); close(C) }";
 
-/// The image behind a registry; its name there.
+/// Serves the image from a registry, and returns its name there.
 async fn served() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let name = format!("{}/made:1", listener.local_addr().unwrap());
@@ -152,7 +152,7 @@ async fn the_images_own_program_runs_where_nobody_names_one() {
     c.agent.stop().await;
 }
 
-/// A task with a command that looks at it again and again.
+/// Adds a command check that runs repeatedly to the task.
 fn looked_at(mut task: mesos::TaskInfo, line: &str) -> mesos::TaskInfo {
     let command = mesos::CommandInfo {
         value: Some(line.to_owned()),
@@ -314,7 +314,7 @@ async fn volumes_and_limits_work_as_without_an_image() {
     c.agent.stop().await;
 }
 
-/// Moves this thread, and every thread that it makes from then on, into a network of its own.
+/// Moves this thread, and every thread that it spawns afterwards, into a private network namespace.
 pub(crate) fn leave_the_machines_network() {
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
     let up = std::process::Command::new("ip")
@@ -442,7 +442,7 @@ async fn tasks_of_a_group_and_executors_have_images_too() {
         },
         ..Default::default()
     };
-    // Two that share a folder of their executor, each with a root of its own.
+    // Two tasks that share a directory of their executor, each with its own root file system.
     let pod = executor("pod", mesos::executor_info::Type::Default);
     let member = |id: &str, line: &str| {
         let mut container = from(&image);

@@ -1,11 +1,12 @@
-//! What the folders of the containerizer may import from each other. The agent, the launcher and the
-//! first process of a container are three programs in one; an import circle among them would hide
-//! which of them runs a line.
+//! The allowed imports between the containerizer's directories.
+//!
+//! The agent, the launcher and a container's init are three programs in one binary. An import cycle
+//! among them would hide which of them runs a line.
 
 use std::fs;
 use std::path::Path;
 
-/// Each folder with those that it may use.
+/// Each directory with those that it may import.
 const ALLOWED: [(&str, &[&str]); 6] = [
     ("supervisor", &["protocol", "sys"]),
     ("launcher", &["init", "isolators", "protocol", "sys"]),
@@ -51,7 +52,7 @@ fn no_folder_of_the_containerizer_uses_one_that_may_use_it() {
     }
 }
 
-/// The first name of what follows; `use` lines name one folder each.
+/// The first segment of a path. Each `use` line names one directory.
 fn first_name(path: &str) -> Option<&str> {
     path.split(|c: char| !c.is_alphanumeric() && c != '_')
         .next()

@@ -1,5 +1,4 @@
-//! What isolation holds and what is left when everything is over. One test runs others again as
-//! `nobody`.
+//! Resource isolation, and cleanup afterwards. One test reruns others as `nobody`.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -19,7 +18,7 @@ use crate::support::{
     needs_programs, needs_root, program, root, shell, until,
 };
 
-/// Fills as many MiB of memory as it is told.
+/// A command that fills this many MiB of memory.
 fn fill(mib: u32) -> String {
     format!("dd if=/dev/zero of=/dev/null bs={mib}M count=1 status=none")
 }
@@ -29,8 +28,8 @@ fn fill(mib: u32) -> String {
 async fn a_task_that_exceeds_its_memory_fails_with_limit_and_use() {
     needs_root();
     let mut c = Cluster::start(Mode::Isolated).await;
-    // The others survive the death of their child, and one even hides it; it dies before the limit
-    // is watched, or after.
+    // The other tasks survive the death of their child, and one even hides it. The child dies
+    // either before or after the limit is monitored.
     c.master
         .launch(vec![
             program("main", &["sh", "-c", &format!("exec {}", "tail /dev/zero")]),
@@ -71,7 +70,7 @@ async fn whom_the_machine_has_no_memory_for_is_told_so_and_its_neighbours_live()
         .await;
     c.master.running("beside").await;
     c.master.running("late").await;
-    // Less than one task may have: as if the rest of the machine took it.
+    // Less than one task's limit, as if the rest of the host had used the memory.
     let limits = ["memory.limit_in_bytes", "memory.max"];
     let groups = cgroups_of(&c.work_dir());
     let files = groups
@@ -82,7 +81,7 @@ async fn whom_the_machine_has_no_memory_for_is_told_so_and_its_neighbours_live()
     c.master.launch(vec![shell("early", &fill(60))]).await;
     let mut ends = vec![c.master.end("early").await];
     fs::write(c.sandbox("late").join("go"), "").unwrap();
-    // Until the kernel watches the container's limit, and after.
+    // Both before and after the kernel monitors the container's limit.
     ends.push(c.master.end("late").await);
     for end in ends {
         assert_eq!(end.state(), TaskState::TaskFailed, "{end:?}");
@@ -150,7 +149,7 @@ async fn limits_are_set_before_the_program_runs_and_groups_are_gone_after() {
     let bytes = (64_u64 << 20).to_string();
     let memory = value("memory.limit_in_bytes").or_else(|| value("memory.max"));
     assert_eq!(memory.as_ref(), Some(&bytes));
-    // v2: what the kernel leaves to a container, it must leave to those above.
+    // cgroup v2: a container's memory protection must also be set on its ancestors.
     if value("memory.max").is_some() {
         assert_eq!(value("memory.low").as_ref(), Some(&bytes));
         let mut above = groups.iter().flat_map(|group| group.ancestors().take(2));
@@ -174,7 +173,7 @@ async fn limits_are_set_before_the_program_runs_and_groups_are_gone_after() {
     assert_eq!(cgroups_of(&work_dir), Vec::<PathBuf>::new());
 }
 
-/// The value of a control file of the task that runs.
+/// The value of a cgroup control file of the running task.
 async fn control(c: &mut Cluster, task: &str, files: &[&str]) -> Option<String> {
     let running = c.master.running(task).await;
     let status = running.container_status.expect("a container");
@@ -274,7 +273,8 @@ async fn a_general_ceiling_of_cpus_and_whole_cores_come_on_request() {
     c.agent.stop().await;
 }
 
-/// Whether groups of this machine's v1 hierarchy have a weight; `None` without that hierarchy.
+/// Whether cgroups in this host's v1 hierarchy support I/O weights, or `None` without that
+/// hierarchy.
 fn weighs_in_v1() -> Option<bool> {
     let trial = PathBuf::from(format!(
         "/sys/fs/cgroup/blkio/allotment-trial-{}",
@@ -337,7 +337,7 @@ async fn without_a_pid_namespace_a_fork_bomb_is_frozen_and_killed() {
     })
     .await;
     let mark = format!("MARK_FROZEN_{}", std::process::id());
-    // It forks until it may not any more, and none of what it forked listens.
+    // The task forks until it reaches its limit, and all of its processes ignore SIGTERM.
     let bomb = format!(
         "{mark}=1 exec sh -c 'trap \"\" TERM; (while :; do setsid sleep 1000 & done) & exec sleep 1000'"
     );
@@ -455,7 +455,7 @@ async fn files_that_the_user_may_not_read_are_not_fetched_for_it() {
     c.agent.stop().await;
 }
 
-/// A file system of its own, gone with the value.
+/// A separate file system, unmounted on drop.
 struct SmallDisk(tempfile::TempDir);
 
 impl SmallDisk {
@@ -495,7 +495,7 @@ async fn a_full_disk_is_named_as_the_reason() {
     assert_eq!(end.state(), TaskState::TaskFailed, "{end:?}");
     let message = end.message();
     assert!(message.contains("disk of its sandbox is full"), "{message}");
-    // There is space, but no room for another file.
+    // There are free blocks, but no free inodes.
     fs::remove_file(c.sandbox("fills").join("big")).unwrap();
     let mut n = 0;
     while fs::write(disk.0.path().join(format!("f{n}")), "").is_ok() {
@@ -590,7 +590,7 @@ async fn an_agent_that_is_killed_leaves_nothing_and_comes_back_as_itself() {
         let mut again = spawn();
         let second = master.registration().await;
         assert_eq!(second.agent.id.unwrap().value, support::AGENT);
-        // Tasks end with this agent, and the next one says so.
+        // Tasks die with this agent, and the next agent reports that.
         assert_eq!(second.tasks.len(), 5);
         for i in 0..5 {
             let end = master.end(&format!("t{i}")).await;
@@ -679,7 +679,8 @@ async fn groups_and_processes_of_an_earlier_run_are_removed_at_the_start() {
 #[ignore = "needs root"]
 fn plain_processes_work_for_a_user_without_rights() {
     needs_root();
-    // The tests of `containers`, as nobody: copies, as nobody may not enter this folder.
+    // Runs the tests of `containers` as `nobody`, from copies, because that user may not enter this
+    // directory.
     let folder = tempfile::tempdir_in("/tmp").unwrap();
     fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o777)).unwrap();
     let tests = std::env::current_exe().unwrap();

@@ -1,5 +1,5 @@
-//! Several masters, of which one leads: an agent finds it wherever it stands in its list, whatever
-//! became of those before it.
+//! Leader discovery: an agent finds the leading master at any position in its list, whatever the
+//! state of the masters before it.
 
 use std::time::Duration;
 
@@ -14,15 +14,15 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::support::{Master, Mode, config};
 
-/// What a master says when it is asked who leads.
+/// A master's response to the question of who leads.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct View {
     here: bool,
     leader: Option<String>,
-    /// Whom it names once the agent says that the other one is not to be found.
+    /// The leader that it names after the agent reports the first one as unreachable.
     next: Option<String>,
     term: u64,
-    /// The test's own unless it says so.
+    /// The cluster id. Defaults to the test's own.
     cluster: Option<&'static str>,
 }
 
@@ -124,7 +124,7 @@ async fn leader() -> (Master, watch::Sender<View>) {
     (Master::start_with(Desk::routes(sees)).await, view)
 }
 
-/// A master that follows whomever `view` names.
+/// A master that follows the leader that `view` names.
 async fn follower(view: watch::Receiver<View>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -133,14 +133,14 @@ async fn follower(view: watch::Receiver<View>) -> String {
     url
 }
 
-/// An address where nobody listens.
+/// An address where nothing listens.
 async fn dead() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     format!("http://{}", listener.local_addr().unwrap())
 }
 
-/// An address that answers no SYN, as that of a machine without power does: the kernel drops what
-/// a full queue of connections has no room for.
+/// An address that answers no SYN, like a powered-off machine. The kernel drops connections because
+/// the accept queue is full.
 struct BlackHole {
     url: String,
     _listener: TcpListener,
@@ -154,7 +154,7 @@ impl BlackHole {
         let listener = socket.listen(0).unwrap();
         let at = listener.local_addr().unwrap();
         let mut waiting = Vec::new();
-        // The first that is not let in shows that no other will be.
+        // Once one connection times out, the queue is full.
         let span = Duration::from_millis(300);
         while let Ok(connected) = tokio::time::timeout(span, TcpStream::connect(at)).await {
             waiting.push(connected.unwrap());
@@ -167,7 +167,7 @@ impl BlackHole {
     }
 }
 
-/// An agent with these masters registers with this one of them.
+/// Checks that an agent with these masters registers with `leader`.
 async fn registers(mut leader: Master, masters: Vec<String>) {
     let folder = tempfile::tempdir().unwrap();
     let mut config = config(Mode::Plain, "", folder.path().join("agent"));
@@ -178,7 +178,7 @@ async fn registers(mut leader: Master, masters: Vec<String>) {
     agent.stop().await;
 }
 
-/// The leader at each place of a list of three, the others as they are.
+/// Puts the leader at each position of a list of three, with the other two given by `others`.
 async fn wherever_it_stands<F>(others: impl AsyncFn(&str) -> F, urls: impl Fn(&F) -> [String; 2]) {
     let mut agents = tokio::task::JoinSet::new();
     let mut kept = Vec::new();
@@ -242,7 +242,7 @@ async fn an_agent_whose_leader_is_gone_finds_the_next_one_past_a_machine_without
         config.reconnect_min = Duration::from_millis(1);
         let agent = allotment_agent::start(config).await.unwrap();
         old.registration().await;
-        // It follows now, and knows whom.
+        // The old leader now follows the new one.
         old_view.send_replace(View::follows(&next.url, 2));
         next_view.send_replace(View::leads(2));
         old.cut();
@@ -251,8 +251,8 @@ async fn an_agent_whose_leader_is_gone_finds_the_next_one_past_a_machine_without
     }
 }
 
-/// An agent whose leader named this successor loses its stream; then the leader is of that view. It
-/// registers with the one that is given, or with its old leader.
+/// An agent loses its stream to a leader that named `successor`, and that leader then reports
+/// `then`. The agent registers with `with`, or else with its old leader.
 async fn loses_leader(successor: &str, others: &[&str], then: View, with: Option<Master>) {
     let folder = tempfile::tempdir().unwrap();
     let (mut old, view) = leader().await;

@@ -1,4 +1,4 @@
-//! Sessions as Mesos' clients start, feed and watch them: over `POST /api/v1` of the agent.
+//! Container sessions as Mesos' clients launch and attach to them, over the agent's `POST /api/v1`.
 
 use allotment_proto::agent::process_io::{Control, Data, control, data};
 use allotment_proto::agent::{Call, ProcessIo, call, process_io};
@@ -36,7 +36,7 @@ impl Output {
         }
     }
 
-    /// The next data: of which kind and what.
+    /// The type and contents of the next data message.
     async fn next(&mut self) -> Option<(data::Type, String)> {
         loop {
             if let Some(record) = self.reader.take().unwrap() {
@@ -164,7 +164,7 @@ impl Keyboard {
 
     async fn say(&self, call: &Call) {
         let record = recordio::frame(&self.codec.write(call));
-        // The agent may have answered already.
+        // The agent may have responded already.
         let _ = self.pieces.send(record.into()).await;
     }
 
@@ -195,7 +195,7 @@ async fn a_session_is_launched_fed_waited_for_and_removed() {
         assert_eq!(kinds, expected.map(|(kind, s)| (kind as i32, s.to_owned())));
         let again = send(cluster.agent.url(), codec, &launch(&id, line("true"), None)).await;
         assert_eq!(text(again).await.0, StatusCode::CONFLICT);
-        // As the command line of DC/OS does: one trial, and then the stream.
+        // Like the DC/OS CLI: one trial request, then the stream.
         let trial = Keyboard::attach(&cluster, codec, &names(&id)).await;
         assert_eq!(trial.ends().await.0, StatusCode::OK);
         let keyboard = Keyboard::attach(&cluster, codec, &names(&id)).await;
@@ -257,7 +257,7 @@ async fn a_terminal_is_resized_and_interrupted_and_watched_by_others() {
         keyboard.say(&resizes(65_535, 0)).await;
         output.sees("65535 0").await;
         watcher.sees("65535 0").await;
-        // The end of the input is a key here, and nothing else.
+        // On a terminal, the end of input is only a keystroke.
         keyboard.say(&types("")).await;
         keyboard.say(&types("\x03")).await;
         assert!(output.ends().await.contains("interrupted"));
@@ -296,7 +296,7 @@ async fn the_terminal_of_a_task_is_attached_to_by_the_id_of_its_container() {
         output.sees("told a line\r\n7 8\r\n").await;
         let second = Keyboard::attach(&cluster, codec, &names(&id)).await;
         assert_eq!(second.ends().await.0, StatusCode::CONFLICT);
-        // The end of the stream is nothing that the task hears of, and another may go on.
+        // The task does not see the end of the stream, and another client may attach.
         assert_eq!(keyboard.ends().await.0, StatusCode::OK);
         let keyboard = Keyboard::attach(&cluster, codec, &names(&id)).await;
         keyboard.say(&types("\n")).await;
@@ -478,7 +478,7 @@ async fn what_makes_no_sense_is_refused_and_the_agent_goes_on() {
         assert_eq!(found.as_u16(), status, "{shown}: {text}");
         assert!(text.contains(why), "{shown}: {text}");
     }
-    // Nothing of all that holds the id.
+    // None of the failed calls has reserved the id.
     let answer = send(
         cluster.agent.url(),
         Codec::Json,

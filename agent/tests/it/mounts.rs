@@ -1,4 +1,4 @@
-//! Volumes: what a task finds where, what it can change, and what it cannot reach.
+//! Volumes: where a task finds them, what it can change, and what it cannot reach.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -176,7 +176,7 @@ async fn a_link_in_the_sandbox_is_no_way_out_for_a_volume_cve_2021_30465() {
         config.isolators.host_path_volumes = vec![shared.path().display().to_string()];
     })
     .await;
-    // The first task leaves a link in a folder that the second mounts, and swaps it all the time.
+    // The first task keeps swapping a link in a directory that the second one mounts.
     let swap = "while :; do ln -sfn /etc deep/link; rm -f deep/link; mkdir -p deep/link; rmdir \
                 deep/link; done";
     let writer = vec![host(shared.path(), "deep", Access::Rw)];
@@ -191,7 +191,7 @@ async fn a_link_in_the_sandbox_is_no_way_out_for_a_volume_cve_2021_30465() {
         c.master
             .launch(vec![contained(shell(&id, "true"), with(volumes))])
             .await;
-        // It may fail or not; it must not reach `/etc`.
+        // The task may or may not fail, but it must not reach `/etc`.
         c.master.end(&id).await;
         assert!(!Path::new("/etc/x").exists());
     }
@@ -233,7 +233,7 @@ async fn a_persistent_volume_is_mounted_so_that_it_cannot_be_changed() {
         let end = c.master.end("reads").await;
         match mode {
             Mode::Isolated => assert_eq!(c.stdout("reads"), "kept\nrefused\n"),
-            // Without mounts it could not be enforced, and is not left out.
+            // Without mounts the mode cannot be enforced, so the task fails instead of ignoring it.
             Mode::Plain => assert!(end.message().contains("volume/sandbox_path"), "{end:?}"),
         }
         c.agent.stop().await;

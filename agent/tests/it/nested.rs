@@ -1,5 +1,5 @@
-//! Programs that nobody listens to in containers that run: Mesos' nested containers, over
-//! `POST /api/v1` of the agent.
+//! Mesos' nested containers, over the agent's `POST /api/v1`: detached programs inside running
+//! containers.
 
 use std::fs;
 
@@ -55,7 +55,7 @@ async fn a_nested_container_writes_to_its_own_sandbox_and_needs_no_connection() 
         assert!(!own.exists());
         let gone = text(send(cluster.agent.url(), codec, &wait(&id)).await).await;
         assert_eq!(gone.0, StatusCode::NOT_FOUND);
-        // Killed, and what it began with it.
+        // Killing the container also kills the processes that it started.
         let command = line(&format!("export MARK={mark}; sleep 1000 & exec sleep 1000"));
         let start = launch_alone(&id, command);
         assert_eq!(
@@ -126,7 +126,8 @@ async fn a_custom_executor_launches_containers_in_its_own() {
             value: "helper".to_owned(),
             parent: parent.map(Box::new),
         };
-        // Among the executor's processes, and not able to speak for it.
+        // The container runs among the executor's processes, but cannot authenticate as the
+        // executor.
         let command = line(
             "echo ${MESOS_EXECUTOR_AUTHENTICATION_TOKEN:-no token}; \
              ls /proc/[0-9]*/cmdline | xargs cat 2>/dev/null | tr '\\0' ' ' | \
@@ -149,7 +150,7 @@ async fn a_custom_executor_launches_containers_in_its_own() {
     }
 }
 
-/// A container of this name in another one.
+/// The id of a container with this name inside `parent`.
 fn inside(parent: &ContainerId, name: &str) -> ContainerId {
     ContainerId {
         value: name.to_owned(),
@@ -157,7 +158,7 @@ fn inside(parent: &ContainerId, name: &str) -> ContainerId {
     }
 }
 
-/// A running task of an agent in a process of its own: where that serves, and the container.
+/// Runs a task on an agent in a separate process, and returns the agent's URL and the container id.
 async fn running_apart(c: &mut Apart, line: &str) -> (String, ContainerId) {
     c.master.launch(vec![shell("t", line)]).await;
     let status = c.master.running("t").await;
@@ -166,7 +167,7 @@ async fn running_apart(c: &mut Apart, line: &str) -> (String, ContainerId) {
     (url, container)
 }
 
-/// WAIT_CONTAINER of one that has ended or will: the answer.
+/// The response to WAIT_CONTAINER for a container that has exited or will exit.
 async fn end_of(url: &str, id: &ContainerId) -> serde_json::Value {
     let wait = Call {
         wait_container: Some(call::WaitContainer {
@@ -216,7 +217,7 @@ async fn they_go_on_without_agent_and_launcher_and_end_with_their_true_status() 
             c.returns().await;
             assert_eq!(end_of(&url, &goes).await["exit_status"], 7 << 8);
             assert_eq!(end_of(&url, &falls).await["exit_status"], 11);
-            // The same program, once, and it obeys the new agent.
+            // The program is not started a second time, and the new agent controls it.
             let (again, _) = ask(&url, &launch_alone(&stays, line("echo again"))).await;
             assert_eq!(again, StatusCode::ACCEPTED, "{mode:?}");
             let said = fs::read_to_string(own.join("containers/stays/stdout")).unwrap();
@@ -228,7 +229,7 @@ async fn they_go_on_without_agent_and_launcher_and_end_with_their_true_status() 
             assert_eq!(status, StatusCode::INTERNAL_SERVER_ERROR, "{body}");
             assert_eq!(ask(&url, &kill(&stays, Some(15))).await.0, StatusCode::OK);
             assert_eq!(end_of(&url, &stays).await["exit_status"], 15);
-            // What was in it ended with it.
+            // Its nested container was killed with it.
             assert_eq!(end_of(&url, &deep).await["exit_status"], 9);
             until("nothing is left", || marked_processes(&mark).is_empty()).await;
             for id in [&stays, &goes] {
@@ -236,7 +237,8 @@ async fn they_go_on_without_agent_and_launcher_and_end_with_their_true_status() 
                 assert_eq!(ask(&url, &wait(id)).await.0, StatusCode::NOT_FOUND);
             }
             assert!(!own.join("containers/goes").exists());
-            // What was removed stays so in the next life, what was not is still known.
+            // After another restart, removed containers stay removed and the others are still
+            // known.
             c.dies();
             c.returns().await;
             assert_eq!(ask(&url, &wait(&goes)).await.0, StatusCode::NOT_FOUND);
@@ -407,7 +409,7 @@ async fn what_cannot_be_had_is_refused_and_leaves_nothing() {
         assert_eq!(found.as_u16(), status, "{call:?}: {text}");
         assert!(text.contains(why), "{call:?}: {text}");
     }
-    // The name is free, and nothing lies where it would.
+    // The name is free, and no sandbox was left behind.
     assert!(!cluster.sandbox("t").join("containers/session").exists());
     let (status, body) = ask(url, &launch(modern(&id))).await;
     assert_eq!(status, StatusCode::OK, "{body}");

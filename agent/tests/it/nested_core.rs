@@ -1,5 +1,5 @@
-//! Nested containers in the agent's core, on virtual time: written down before they begin, found
-//! again, ended with the container that they are in.
+//! Nested containers in the agent's core, on virtual time: persisted before they start, recovered
+//! after a restart, and destroyed with their parent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,7 +41,7 @@ fn program() -> NestedOrder {
     }))
 }
 
-/// One that is being begun.
+/// Launches a nested container, which is then starting.
 fn begins(a: &mut Agent, nested: &NestedId) -> ContainerId {
     order(a, nested, program());
     let container = match a.next() {
@@ -136,7 +136,7 @@ fn a_later_run_finds_it_again_and_one_whose_task_has_ended_ends() {
         },
         sandbox: Default::default(),
     });
-    // The agent dies before it can do anything about it.
+    // The agent dies before it can act on that.
     a.dies_and_returns();
     assert_eq!(a.next(), Effect::Destroy(container.clone()));
     a.ends(
@@ -159,7 +159,7 @@ fn one_that_was_written_down_and_never_begun_is_free_to_be_launched_again() {
     a.is_back();
     a.started(&task);
     a.ends(&container, Outcome::NeverBegun);
-    // Whatever lies in its place is not in the way.
+    // A leftover sandbox does not block the launch.
     assert!(
         matches!(a.next(), Effect::RemoveNestedSandbox { nesting, .. } if nesting.path == ["n"])
     );
@@ -193,13 +193,13 @@ fn what_is_in_another_ends_with_it_and_is_named_below_it() {
     let (outer, inner) = (id("o", &[task.as_str()]), id("i", &["o", task.as_str()]));
     let container = runs(&mut a, &outer);
     let nested = runs(&mut a, &inner);
-    // Of the same name and another place.
+    // The same name under another parent is a different container.
     assert_eq!(state(&a, &id("i", &[task.as_str()])), None);
     a.exits(&container, 0);
     assert_eq!(a.next(), Effect::Destroy(nested.clone()));
     a.exits(&nested, 137);
     a.nothing_else();
-    // Nothing begins in what has ended.
+    // Nothing can be launched in a container that has exited.
     order(&mut a, &id("late", &["o", task.as_str()]), program());
     assert!(matches!(answer(&mut a), Err(NoEntry::Unknown { .. })));
 }
@@ -223,7 +223,7 @@ fn a_task_that_ends_takes_all_of_them_along() {
     assert_eq!(destroyed, expected);
     assert_eq!(a.next(), Effect::Release(task));
     a.update("t", TaskState::TaskLost);
-    // They are waited for before the agent goes.
+    // The agent waits for them before it stops.
     a.feed(Input::Stop);
     a.nothing_else();
     for container in &containers {
@@ -273,19 +273,19 @@ fn agents_whose_tasks_do_not_outlive_them_forget_them() {
     assert!(a.checkpoint().containers().is_empty());
 }
 
-/// A containerizer, of which the core sees only what it is told.
+/// A model containerizer. The core sees only the events that it reports.
 #[derive(Default)]
 struct Machine {
     begun: BTreeSet<ContainerId>,
     alive: BTreeSet<ContainerId>,
-    /// Those whose end was written down.
+    /// The containers whose exit was persisted.
     released: BTreeSet<ContainerId>,
-    /// In which container each is.
+    /// Each container's parent.
     parents: BTreeMap<ContainerId, ContainerId>,
 }
 
 impl Machine {
-    /// Does the first `n` things that the core wants.
+    /// Performs the core's first `n` effects.
     fn obey(&mut self, a: &mut Agent, n: usize) {
         for effect in a
             .effects
@@ -297,7 +297,7 @@ impl Machine {
                     let container = launch.container.clone();
                     assert!(self.begun.insert(container.clone()), "begun twice");
                     let parent = launch.nested.map(|nesting| nesting.parent);
-                    // As a launcher does: nothing begins in what is over.
+                    // Like the launcher, start nothing in a container that has exited.
                     if parent
                         .as_ref()
                         .is_none_or(|parent| self.alive.contains(parent))
@@ -315,12 +315,12 @@ impl Machine {
         }
     }
 
-    /// What is in it goes on, as when no launcher watches.
+    /// Ends a container. Its nested containers keep running, as they do without a launcher.
     fn ends(&mut self, container: &ContainerId) {
         self.alive.remove(container);
     }
 
-    /// Tells the core of everything that it does not know.
+    /// Reports all state changes that the core has not seen yet.
     fn tells(&mut self, a: &mut Agent, known: &[ContainerId]) {
         for container in known {
             let container = container.clone();
@@ -347,7 +347,7 @@ impl Machine {
         }
     }
 
-    /// Until nobody has anything to do.
+    /// Runs until no effects or events remain.
     fn settles(&mut self, a: &mut Agent) {
         for _ in 0..100 {
             self.obey(a, usize::MAX);
@@ -361,7 +361,7 @@ impl Machine {
     }
 }
 
-/// What another life would look for.
+/// The containers that a restarted agent would recover.
 fn known(a: &Agent) -> Vec<ContainerId> {
     let known = a.checkpoint().containers().into_iter();
     known.map(|earlier| earlier.container).collect()
@@ -370,7 +370,8 @@ fn known(a: &Agent) -> Vec<ContainerId> {
 #[derive(Debug, Clone)]
 enum Happening {
     Task(u8),
-    /// One of this name in the task, or in the one of the other name there.
+    /// Launches a container with this name in the task, or in the task's nested container with the
+    /// other name.
     Nested {
         task: u8,
         nested: u8,
@@ -385,11 +386,11 @@ enum Happening {
         nested: u8,
     },
     Obey(u8),
-    /// The core hears of every start and end before it can do anything about it.
+    /// The core receives every start and exit before any of its effects is performed.
     Hear,
-    /// A living one ends by itself.
+    /// A running container exits by itself.
     Exit(u8),
-    /// The agent dies, after so many of its effects.
+    /// The agent dies after this many of its effects.
     Crash(u8),
 }
 
@@ -458,7 +459,7 @@ proptest! {
                 Happening::Obey(n) => machine.obey(&mut a, n.into()),
                 Happening::Hear => {
                     let known = known(&a);
-                    // Those that are on their way cannot be told of yet.
+                    // Containers that have not been started cannot be reported yet.
                     let known: Vec<_> =
                         known.into_iter().filter(|c| machine.begun.contains(c)).collect();
                     machine.tells(&mut a, &known);
@@ -483,13 +484,13 @@ proptest! {
             }
         }
         machine.settles(&mut a);
-        // What lives is what is written down, and is in something that lives.
+        // The live containers are exactly the persisted ones, and each has a live parent.
         let living: BTreeSet<ContainerId> = known(&a).into_iter().collect();
         prop_assert_eq!(&living, &machine.alive);
         for (child, parent) in &machine.parents {
             prop_assert!(!machine.alive.contains(child) || machine.alive.contains(parent));
         }
-        // And another life finds just that.
+        // A restarted agent recovers exactly those.
         a.dies_and_returns();
         prop_assert_eq!(known(&a).into_iter().collect::<BTreeSet<_>>(), living);
     }

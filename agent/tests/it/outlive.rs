@@ -1,4 +1,4 @@
-//! Real tasks outlive a real agent that is killed, and the next one finds them again.
+//! Real tasks outlive a real agent that is killed, and the next agent recovers them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,7 +15,7 @@ use crate::support::{
     self, Mode, cgroups_of, marked_processes, modes, needs_root, program, shell, until,
 };
 
-/// What dies.
+/// The process that is killed.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Victim {
     Agent,
@@ -67,7 +67,7 @@ async fn tasks_go_on_without_their_agent_and_end_with_their_true_status() {
             assert_eq!(goes.message(), "Command exited with status 7");
             let falls = c.master.end("falls").await;
             assert_eq!(falls.message(), "Command terminated with signal SIGSEGV");
-            // The same process, and it obeys the new agent.
+            // The task is still the same process, and the new agent controls it.
             c.master.kill("stays", None).await;
             let stays = c.master.end("stays").await;
             assert_eq!(stays.state(), TaskState::TaskKilled, "{stays:?}");
@@ -94,8 +94,8 @@ async fn an_init_that_serves_again_is_found_with_the_container_that_it_has() {
     let init = |id: &str| fs::read_to_string(c.sandbox(id).join("stdout")).expect("a file");
     until("it is told", || !init("second").is_empty()).await;
     assert_eq!(init("first"), init("second"), "one init for both");
-    // The journal now tells of two containers with one first process. The one that is over must
-    // not be taken for alive, or be ended as one that nobody wants.
+    // The journal now has two containers with the same init. The one that has exited must neither
+    // be considered alive nor be killed as an orphan.
     c.dies();
     let back = c.returns().await;
     assert!(
@@ -132,7 +132,7 @@ async fn what_nobody_acknowledged_comes_again_in_order() {
     let again = c.master.end("t").await;
     assert_eq!(again.uuid, end.uuid);
     c.master.acknowledge(&end).await;
-    // Once it is acknowledged, nothing is left to say in any life.
+    // Once the update is acknowledged, no later agent resends it.
     c.master.acknowledges = true;
     c.master.launch(vec![program("later", &["true"])]).await;
     c.master.end("later").await;
@@ -151,7 +151,7 @@ async fn a_task_whose_files_were_being_fetched_is_begun_once_by_the_next_agent()
         ..Default::default()
     }];
     c.master.launch(vec![info]).await;
-    // The first download never gets an answer.
+    // The first download never gets a response.
     let (_first, _) = server.accept().expect("a connection");
     c.dies();
     let back = c.returns().await;
@@ -180,7 +180,7 @@ async fn a_launcher_that_dies_is_replaced_and_tasks_do_not_notice() {
             .await;
         c.master.running("t").await;
         kill(c.launcher_pid(), Signal::SIGKILL).expect("it lives");
-        // Another one serves.
+        // A new launcher has taken over.
         c.master.launch(vec![shell("next", "exit 6")]).await;
         let next = c.master.end("next").await;
         assert_eq!(next.message(), "Command exited with status 6");
@@ -219,7 +219,7 @@ async fn programs_beside_tasks_end_with_the_launcher_and_with_the_agent() {
         until("it is gone", gone).await;
         c.dies();
         c.returns().await;
-        // It begins again, as a check does after an agent's return.
+        // The check starts again, as checks do after an agent restart.
         until("the check runs again", begun).await;
         c.dies();
         until("it is gone again", gone).await;
@@ -238,7 +238,7 @@ async fn a_clean_end_leaves_tasks_alone_and_a_removal_ends_them() {
             .launch(vec![program("t", &["sleep", "1000"])])
             .await;
         c.master.running("t").await;
-        // It comes behind the acknowledgement, which has arrived then.
+        // This launch follows the acknowledgement, so the acknowledgement has arrived once it runs.
         c.master.launch(vec![program("behind", &["true"])]).await;
         c.master.end("behind").await;
         assert!(c.ends_on(Signal::SIGTERM));
@@ -278,7 +278,7 @@ async fn tasks_of_an_agent_that_is_upgraded_go_on_under_the_new_one() {
             .await;
         c.master.running("t").await;
         assert!(c.ends_on(Signal::SIGTERM));
-        // Inits of the old version live on although its file is gone.
+        // Inits of the old version keep running although its binary is deleted.
         fs::remove_file(&old).expect("it was there");
         c.launch_with(None);
         c.returns().await;
@@ -305,7 +305,7 @@ async fn a_damaged_checkpoint_is_set_aside_and_what_it_lost_is_ended() {
         let log = fs::read_dir(&logs).expect("logs").next().expect("one");
         let log = log.expect("one").path();
         let mut bytes = fs::read(&log).expect("it");
-        // The record that says what `lost` is.
+        // The record that describes the task `lost`.
         let at = bytes.windows(4).position(|part| part == b"lost");
         bytes[at.expect("it is recorded")] = b'L';
         fs::write(&log, bytes).expect("it");
@@ -315,7 +315,8 @@ async fn a_damaged_checkpoint_is_set_aside_and_what_it_lost_is_ended() {
             .iter()
             .map(|task| task.task.task_id.value.as_str())
             .collect();
-        // The master finds the other one missing and says that it is lost; its container ends.
+        // The master finds the other task missing and reports it as lost. Its container is
+        // destroyed.
         assert_eq!(known, ["kept"]);
         until("the container nobody knows is ended", || {
             processes_in(c.folder.path()).len() == 1
@@ -342,7 +343,7 @@ async fn no_damage_of_its_files_keeps_an_agent_from_starting() {
             fs::write(entry.expect("an entry").path(), "nonsense").expect("a file");
         }
     }
-    // The second copy of its id is whole: it comes back as itself, without tasks.
+    // The second copy of the id is intact, so the agent returns with the same id and no tasks.
     assert!(c.returns().await.tasks.is_empty());
     c.dies();
     for entry in fs::read_dir(meta.join("checkpoint")).expect("a folder") {
@@ -410,7 +411,7 @@ async fn output_is_kept_and_put_aside_also_without_an_agent() {
     }
 }
 
-/// The lean form of `cargo bench -p allotment-agent --bench recovery`.
+/// A reduced form of `cargo bench -p allotment-agent --bench recovery`.
 #[tokio::test(flavor = "multi_thread")]
 async fn killed_over_and_over_an_agent_tells_one_true_end_of_every_task() {
     for mode in modes() {

@@ -1,5 +1,5 @@
-//! Groups of the default executor on real processes: containers of their own, a folder in common,
-//! an end in common.
+//! Task groups of the default executor with real processes: separate containers, a shared
+//! directory, and a shared fate.
 
 use std::fs;
 use std::path::PathBuf;
@@ -31,7 +31,7 @@ fn pod() -> mesos::ExecutorInfo {
     }
 }
 
-/// The same task with a folder of the executor's sandbox at `common`.
+/// Mounts a directory of the executor's sandbox at `common` in the task.
 fn sharing(info: TaskInfo) -> TaskInfo {
     let volume = mesos::Volume {
         mode: mesos::volume::Mode::Rw.into(),
@@ -186,7 +186,7 @@ async fn the_files_of_a_task_in_a_group_are_served_under_its_own_name() {
     let mut chunks = files.read(request).await.unwrap().into_inner();
     let chunk = chunks.message().await.unwrap().unwrap();
     assert_eq!(&chunk.data[..], b"hello\n");
-    // A link that a task put where the agent looks leads nowhere.
+    // A link that a task plants where the agent looks is not followed.
     let planted = c.sandbox("pod").join("tasks/planted");
     std::os::unix::fs::symlink("/etc", &planted).unwrap();
     let request = SandboxListRequest {
@@ -246,7 +246,7 @@ async fn a_group_of_which_one_program_is_missing_never_runs() {
         .await;
     let end = c.master.update("missing").await;
     assert_eq!(end.reason(), Reason::ContainerLaunchFailed, "{end:?}");
-    // It is told of the end alone.
+    // Only the terminal update is sent.
     let end = c.master.update("a").await;
     assert_eq!(end.state(), TaskState::TaskKilled, "{end:?}");
     c.pod_ends().await;
@@ -275,7 +275,7 @@ async fn each_task_of_a_group_has_isolation_and_limits_of_its_own() {
     let end = c.master.end("quiet").await;
     assert_eq!(end.state(), TaskState::TaskFinished, "{end:?}");
     let seen = fs::read_to_string(c.nested("quiet").join("stdout")).unwrap();
-    // Its init, its shell and what that runs: nothing of the other task.
+    // The task sees its init, its shell and the shell's children, but nothing of the other task.
     assert!(seen.trim().parse::<u32>().unwrap() <= 6, "{seen}");
     c.launch_group(vec![hungry, shell("third", "sleep 1000")])
         .await;
@@ -283,7 +283,7 @@ async fn each_task_of_a_group_has_isolation_and_limits_of_its_own() {
     assert_eq!(end.reason(), Reason::ContainerLimitationMemory, "{end:?}");
     assert!(end.message().contains("requested 64.0 MiB"), "{end:?}");
     assert_eq!(c.master.end("third").await.state(), TaskState::TaskKilled);
-    // Another group of the same executor is none of its business.
+    // Another group of the same executor is unaffected.
     c.master.kill("other", None).await;
     assert_eq!(c.master.end("other").await.state(), TaskState::TaskKilled);
     let groups = support::cgroups_of(&c.work_dir());
@@ -334,7 +334,7 @@ async fn a_task_of_a_group_has_the_limits_that_it_names() {
     c.agent.stop().await;
 }
 
-/// The same task among its executor's processes.
+/// Makes the task share its executor's PID namespace.
 fn among_others(mut info: TaskInfo) -> TaskInfo {
     let linux = mesos::LinuxInfo {
         share_pid_namespace: Some(true),
@@ -345,7 +345,7 @@ fn among_others(mut info: TaskInfo) -> TaskInfo {
     info
 }
 
-/// Which process namespace a task's container is in.
+/// The PID namespace of a task's container.
 fn pid_namespace(running: &mesos::TaskStatus) -> PathBuf {
     let container = running.container_status.as_ref().unwrap();
     let pid = container.executor_pid.unwrap();
@@ -366,14 +366,15 @@ async fn tasks_of_a_group_that_ask_for_it_share_their_processes_and_none_ends_an
     let mut c = Cluster::start(Mode::Isolated).await;
     let leaves = "setsid sh -c 'echo $$ > common/daemon.new; mv common/daemon.new common/daemon; \
                   exec sleep 1000' & while [ ! -e common/go ]; do sleep 0.02; done";
-    // It sees the other's process, and the first process of neither is open to it (runc's
-    // CVE-2019-5736); once the other has finished, what that left behind is gone.
+    // The task sees the other's process, but can access neither init (runc's CVE-2019-5736). Once
+    // the other task has finished, its leftover processes are gone.
     let looks = "while [ ! -e common/daemon ]; do sleep 0.02; done; d=/proc/$(cat common/daemon); \
                  while [ $(cat $d/comm) = sh ]; do sleep 0.02; done; \
                  cat $d/comm; for p in /proc/[0-9]*; do case $(cat $p/comm) in \
                  allot*) cat $p/comm; readlink $p/exe && echo open;; esac; done; \
                  touch common/go; while [ -e $d ]; do sleep 0.02; done; echo gone";
-    // It lives until all of them do: what ends before is never told to run.
+    // The task waits until all are running, because one that exits earlier is never reported as
+    // running.
     let isolated = "readlink /proc/self/ns/pid; while [ ! -e common/go ]; do sleep 0.02; done";
     let tasks = vec![
         among_others(sharing(shell("leaves", leaves))),
@@ -404,7 +405,7 @@ async fn tasks_of_a_group_that_ask_for_it_share_their_processes_and_none_ends_an
     );
     let (own, shared) = (said("isolated"), namespaces[0].display().to_string());
     assert!(own.starts_with("pid:[") && own.trim() != shared, "{own}");
-    // A kill ends all of a task, daemons that ignore every signal included.
+    // A kill ends all processes of a task, including daemons that ignore every signal.
     let stubborn = "(setsid sh -c \"trap '' TERM INT HUP; while :; do sleep 1; done\" &); \
                     trap '' TERM; while :; do sleep 1; done";
     let tasks = vec![

@@ -1,4 +1,5 @@
-//! The agent's core dies and returns, on virtual time: what was promised before holds after.
+//! Crash recovery of the agent's core, on virtual time: guarantees from before a restart still hold
+//! after it.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use crate::support::story::{Agent, GRACE, framework, secs, task};
 fn a_running_task_runs_on_and_nobody_hears_of_the_restart_in_its_updates() {
     let mut a = Agent::registered();
     let container = a.runs("t");
-    // Its machine has another address now, and it another port.
+    // The agent returns with another address and port.
     a.settings.address = ("10.0.0.8".to_owned(), 6000);
     a.dies_and_returns();
     assert_eq!(a.core.overview().tasks_recovering, 1);
@@ -55,7 +56,7 @@ fn what_was_not_acknowledged_comes_again_in_order_and_the_same() {
     let finished = a.update("t", TaskState::TaskFinished);
     a.dies_and_returns();
     a.is_back();
-    // The first one arrived and is not repeated.
+    // The first update was acknowledged and is not resent.
     let again = a.acknowledged_update("t", TaskState::TaskFinished);
     assert_eq!(again, finished);
     a.nothing_else();
@@ -103,7 +104,7 @@ fn a_task_that_was_written_down_and_never_begun_is_begun_once_in_another_contain
     assert_eq!(a.next(), Effect::Release(first.clone()));
     let second = a.starts("t");
     assert_ne!(first, second);
-    // The next run knows the second one alone.
+    // The next run knows only the second container.
     a.dies_and_returns();
     let known: Vec<_> = a.checkpoint().containers();
     assert_eq!(known.len(), 1);
@@ -211,7 +212,7 @@ fn another_boot_loses_what_ran_and_keeps_what_is_known_to_have_ended() {
         a.settings.boot_id = "another boot".to_owned();
         a.dies_and_returns();
         a.is_back();
-        // One left a record of its end, of the other there is nothing.
+        // One task left a record of its exit, and the other left nothing.
         a.exits(&ended, 0);
         a.acknowledged_update("ended", TaskState::TaskFinished);
         let message = "its first process is gone".to_owned();
@@ -350,7 +351,7 @@ fn a_record_that_is_lost_costs_what_it_said_and_nothing_else() {
         let known = checkpoint.containers();
         assert!(!known.is_empty());
         if !known.iter().any(|earlier| earlier.container == container) {
-            // Its own record was the one: the rest of what is said of it is reported.
+            // The lost record was the task's own, so its remaining records are reported as damage.
             assert!(!damage.is_empty());
         }
         let recovered = Core::recover(a.settings.clone(), checkpoint, 9, a.now);

@@ -1,4 +1,4 @@
-//! Programs beside tasks, in real containers: what they see, and how they end whatever happens.
+//! Exec sessions in real containers: what they see, and that they always end.
 
 use allotment_proto::allot::containers_client::ContainersClient;
 use allotment_proto::allot::exec_input::Input;
@@ -23,7 +23,7 @@ struct Caller {
     outputs: Streaming<ExecOutput>,
 }
 
-/// What a program wrote and how it ended.
+/// A program's output and exit status.
 #[derive(Debug, Default, PartialEq)]
 struct Told {
     stdout: String,
@@ -44,7 +44,7 @@ fn line(text: &str) -> ExecStart {
     program(&["sh", "-c", text])
 }
 
-/// With `mark` in its environment and that of all that it begins.
+/// A command with `mark` in its environment and that of all its descendants.
 fn marked(mark: &str, text: &str) -> ExecStart {
     ExecStart {
         environment: vec![EnvironmentVariable {
@@ -96,7 +96,7 @@ impl Caller {
         self.say(Input::Stdin(text.to_owned().into())).await;
     }
 
-    /// Reads until the output holds this.
+    /// Reads until the output contains `text`.
     async fn sees(&mut self, told: &mut Told, text: &str) {
         while !told.stdout.contains(text) {
             match self.next().await.unwrap() {
@@ -339,7 +339,7 @@ async fn a_session_and_all_that_it_began_end_with_its_program_or_its_caller() {
             marked_processes(&mark).is_empty()
         })
         .await;
-        // The task goes on.
+        // The task keeps running.
         assert_eq!(run(&cluster, line("true")).await.unwrap().exited, code(0));
         cluster.agent.stop().await;
     }
@@ -439,7 +439,8 @@ async fn many_sessions_against_tasks_that_end_leave_nothing_behind() {
             let ended = cluster.master.end(&format!("t{round}")).await;
             assert_eq!(ended.state(), TaskState::TaskFinished);
         }
-        // Which ends only when its launcher has, and that only when it keeps no session.
+        // The agent stops only after its launcher has, and the launcher only when it has no session
+        // left.
         cluster.agent.stop().await;
         assert!(marked_processes(&mark).is_empty());
     }
@@ -461,7 +462,7 @@ async fn a_gigabyte_for_a_reader_that_stops_stays_with_the_program() {
     let first = caller.next().await.unwrap();
     assert!(matches!(first, Some(Output::Stdout(_))), "{first:?}");
     let writes = marked_processes(&mark)[0];
-    // Windows, queues and pipe are full, and the program waits.
+    // The flow-control windows, queues and pipe are full, and the program blocks.
     let mut before = 0;
     until("nothing moves any more", || {
         std::thread::sleep(std::time::Duration::from_millis(100));

@@ -1,5 +1,5 @@
-//! Programs that are not ours, from Debian's packages, as containers with networks of their own:
-//! nginx, Redis and PostgreSQL answer on published ports.
+//! Third-party servers from Debian's packages, as containers with their own networks: nginx, Redis
+//! and PostgreSQL answer on published ports.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -15,9 +15,11 @@ use allotment_types::Resources;
 
 use crate::support::{Cluster, Mode, contained, needs_programs, needs_root, shell, until};
 
-/// One root file system for the three: what Debian's packages hold, no script of theirs run.
+/// The packages of the root file system that all three share. They are only extracted, and none of
+/// their scripts is run.
 const PACKAGES: &str = "busybox-static,nginx-light,redis-server,postgresql-15";
-/// What nobody needs who only serves, and the users that packages would have made.
+/// Removes files that the servers do not need, and adds the users that the packages would have
+/// created.
 const PREPARE: &str = r#"cd "$1"
 rm -rf usr/share/doc usr/share/man usr/share/perl usr/share/i18n usr/lib/*/libLLVM* usr/lib/*/perl
 mkdir -p bin tmp var/log/nginx var/lib/nginx; chmod 1777 tmp
@@ -38,7 +40,7 @@ const POSTGRES: &str = "export P=/usr/lib/postgresql/15/bin D=$MESOS_SANDBOX/db;
     printf \"host all all all trust\\n\" >> $D/pg_hba.conf && \
     exec $P/postgres -D $D -h 0.0.0.0 -k /tmp -c jit=off'";
 
-/// Ends with its test.
+/// A registry process, killed on drop.
 struct Registry(Child);
 
 impl Drop for Registry {
@@ -72,7 +74,7 @@ fn serve(folder: &Path) -> Registry {
     Registry(child)
 }
 
-/// A task of the image that is reached by `port`, which leads to `inside`.
+/// A task of the image whose host port `port` is mapped to the container port `inside`.
 fn serving(id: &str, line: &str, user: &str, (port, inside): (u32, u32)) -> TaskInfo {
     let docker = DockerInfo {
         image: IMAGE.to_owned(),
@@ -99,7 +101,7 @@ fn serving(id: &str, line: &str, user: &str, (port, inside): (u32, u32)) -> Task
     task
 }
 
-/// What a server says to these bytes, empty while it does not.
+/// A server's response to these bytes. Empty while it does not respond.
 fn answer(port: u16, said: &[u8]) -> Vec<u8> {
     let asked = || -> std::io::Result<Vec<u8>> {
         let mut stream = TcpStream::connect(("127.0.0.1", port))?;
@@ -133,7 +135,7 @@ fn servers_of_others_run_from_an_image_and_answer_on_their_ports() {
         "software.tar",
     ];
     run(folder.path(), "mmdebstrap", &words);
-    // From here on nothing reaches the machine's own network.
+    // From here on, nothing reaches the host's own network.
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
     run(folder.path(), "ip", &["link", "set", "lo", "up"]);
     let _registry = serve(folder.path());
@@ -168,7 +170,8 @@ fn servers_of_others_run_from_an_image_and_answer_on_their_ports() {
             answer(31379, b"PING\r\n") == b"+PONG\r\n"
         })
         .await;
-        // The length, version 3.0, the user; the answer is that he may come in.
+        // A startup message: length, protocol version 3.0 and user. The expected response is a
+        // successful authentication.
         let hello = b"\0\0\0\x17\0\x03\0\0user\0postgres\0\0";
         until("PostgreSQL answers", || {
             answer(31432, hello).starts_with(b"R\0\0\0\x08\0\0\0\0")

@@ -1,5 +1,5 @@
-//! Short tasks one after another: what they share to be cheap, and what they must not share.
-//! Needs root; without it there is nothing to check here.
+//! Successive short tasks: what they reuse for efficiency, and what they must not share. Needs
+//! root, because there is nothing to check without it.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -10,12 +10,12 @@ use allotment_proto::mesos::TaskState;
 
 use crate::support::{Cluster, Mode, cgroups_of, needs_root, shell, until};
 
-/// Says when the init began, in ticks, and where the task is; then waits for `go`.
+/// Prints the init's start time in ticks and the task's cgroup, then waits for `go`.
 const SPEAKS: &str = "cut -d' ' -f22 /proc/1/stat; grep -m1 allotment/ /proc/self/cgroup; \
                       while [ ! -e go ]; do sleep 0.01; done";
 
-/// What one task was given: its init, by the moment that this began at, and its memory group, by
-/// the number of its folder.
+/// The resources that a task got: its init, identified by start time, and its memory cgroup,
+/// identified by inode number.
 #[derive(Debug, PartialEq)]
 struct Given {
     init: String,
@@ -27,7 +27,8 @@ struct Tasks {
 }
 
 impl Tasks {
-    /// Runs a task that speaks, does something, and ends when it has been looked at.
+    /// Runs a task that performs `does`, prints its init and cgroup, and exits once it has been
+    /// inspected.
     async fn run(&mut self, id: &str, does: &str) -> Given {
         self.run_as(id, does, |_| {}).await
     }
@@ -69,7 +70,8 @@ async fn the_next_task_has_the_init_and_the_groups_of_the_last_and_nothing_of_wh
     needs_root();
     let c = Cluster::with(Mode::Isolated, |config| config.isolators.own_tmp = true).await;
     let mut tasks = Tasks { c };
-    // A daemon, a file, a shared memory segment, a full /tmp, and 40 MiB at the most.
+    // The task leaves a daemon, a file, a shared memory segment, a full /tmp, and a memory peak of
+    // 40 MiB.
     let leaves = "setsid sleep 1000 & echo x > /tmp/left; ipcmk -M 100 >/dev/null; \
                   head -c 40000000 /dev/zero | sort -S 60M >/dev/null";
     let first = tasks.run("first", leaves).await;
@@ -101,7 +103,7 @@ async fn a_group_that_pages_are_still_charged_to_is_not_passed_on() {
     let second = tasks.run("second", "true").await;
     assert_eq!(first.init, second.init);
     assert_ne!(first.group, second.group);
-    // Nor one of other limits.
+    // A cgroup with other limits is not reused either.
     let third = tasks
         .run_as("third", "true", |task| {
             for resource in &mut task.resources {

@@ -1,5 +1,5 @@
-//! Tasks that are started with a terminal: typed to, looked at and resized by whoever attaches,
-//! while their output is kept as every task's.
+//! Tasks that are started with a terminal. Attached clients can type, watch and resize, and the
+//! output is logged as for every task.
 
 use std::fs;
 
@@ -15,7 +15,7 @@ use tonic::{Code, Status, Streaming};
 use crate::support::apart::Apart;
 use crate::support::{Cluster, FRAMEWORK, Mode, contained, modes, shell, until};
 
-/// Somebody in front of a task's terminal.
+/// A client attached to a task's terminal.
 struct Person {
     inputs: mpsc::Sender<ExecInput>,
     outputs: Streaming<ExecOutput>,
@@ -62,7 +62,7 @@ impl Person {
         self.inputs.send(ExecInput { input }).await.unwrap();
     }
 
-    /// What comes next; `None` once the task has ended.
+    /// Reads the next output. Returns `None` once the task has ended.
     async fn looks(&mut self) -> Option<()> {
         let message = self.outputs.message().await.unwrap()?;
         match message.output.unwrap() {
@@ -99,7 +99,7 @@ fn at_terminal(id: &str, line: &str) -> TaskInfo {
     contained(shell(id, line), container)
 }
 
-/// Says how large its window is when it starts and when it is told a line; ends by Ctrl-C.
+/// Prints its window size at the start and after reading a line, and exits on Ctrl-C.
 const TALKS: &str = "tty; stty size; read line; echo \"told $line\"; stty size; \
                      trap 'echo interrupted; exit 4' INT; echo ready; \
                      while :; do sleep 0.01; done";
@@ -134,7 +134,7 @@ async fn a_task_at_a_terminal_is_typed_to_resized_and_interrupted_and_many_may_w
         late.sees("\r\n21 42\r\na line\r\ntold a line").await;
         person.types("\x03").await;
         for seen in [person.sees_the_end().await, other.sees_the_end().await] {
-            // What was said before anybody came stays in the log.
+            // Output from before the first client attached is only in the log.
             assert!(!seen.contains("21 42"), "{seen}");
             assert!(seen.ends_with("interrupted\r\n"), "{seen}");
         }
@@ -157,7 +157,7 @@ async fn who_leaves_leaves_the_task_alone_and_who_cannot_attach_hears_why() {
     drop(Person::attaches(c.agent.url(), to("t")).await.unwrap());
     let mut again = Person::attaches(c.agent.url(), to("t")).await.unwrap();
     again.types("still there\n").await;
-    // From then on it hears Ctrl-C.
+    // From this point on the task handles Ctrl-C.
     again.sees("ready").await;
     assert!(again.seen.contains("told still there"));
     let refused = async |first| match Person::says_first(c.agent.url(), first).await {
@@ -202,7 +202,7 @@ async fn what_is_written_to_a_terminal_is_bounded_as_all_output() {
             config.log_files_max = 1;
         })
         .await;
-        // Closing all of it cuts nothing off: the terminal is still there.
+        // Closing all descriptors loses no output, because the terminal still exists.
         let line = "seq 5000; exec 3>&- 0<&- 1>&- 2>&-; echo again > /dev/tty";
         c.master.launch(vec![at_terminal("t", line)]).await;
         let end = c.master.end("t").await;

@@ -1,4 +1,4 @@
-//! Reservations and volumes: told by the master, kept by the agent.
+//! Reservations and volumes: applied by the master, persisted by the agent.
 
 mod disks;
 
@@ -30,7 +30,7 @@ fn applies(a: &mut Agent, total: &Resources) {
     }));
 }
 
-/// An agent that a volume was made on, of all its disk.
+/// An agent with a volume that takes all of its disk.
 fn with_volume() -> (Agent, Resources) {
     let mut a = Agent::alone();
     a.settings.resources = resources("cpus:4; mem:1024; disk:64");
@@ -74,7 +74,7 @@ fn a_task_finds_its_volume_under_the_path_it_chose() {
     assert_eq!(launch.volumes[0].folder, "volumes/roles/eng web/data");
     assert_eq!(launch.volumes[0].path, "my/data");
     assert_eq!(a.core.overview().free, resources("cpus:3; mem:1024"));
-    // It holds what it holds after a crash, too.
+    // The task still holds its resources after a crash.
     a.dies_and_returns();
     assert_eq!(a.core.overview().free, resources("cpus:3; mem:1024"));
     assert_eq!(a.core.overview().total, total);

@@ -189,7 +189,7 @@ async fn a_deleted_program_wraps_any_users_task_on_the_host_and_in_an_image() {
     c.agent.stop().await;
 }
 
-/// An agent's process, which ends with its tasks when this is dropped.
+/// An agent process, which is killed with its tasks on drop.
 struct Rootless(Child);
 
 impl Drop for Rootless {

@@ -1,4 +1,4 @@
-//! The bound on a call of the module: the most looks in vain that a cluster can ask for.
+//! The upper bound on one call of the module: the most fruitless checks that a cluster can cause.
 
 use allotment_allocator::constraint::{Constraint, Constraints, Predicate, Selector};
 
@@ -9,7 +9,7 @@ use crate::report::Number;
 /// Calls that are measured, of the many that the round takes.
 const CALLS: u32 = 100;
 
-/// Every framework wants a host that there is not, so that each pair is looked at for nothing.
+/// Every framework requires a nonexistent host, so each pair is examined without an allocation.
 pub(super) fn in_vain(n_agents: usize, n_frameworks: usize) -> anyhow::Result<Vec<Number>> {
     let mut bench = Bench::new(n_agents, n_frameworks)?;
     let agents = bench.agent_specs(EMPTY, |_| Ok(Vec::new()))?;

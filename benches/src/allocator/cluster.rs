@@ -13,9 +13,9 @@ use anyhow::Context;
 /// Which roles the frameworks have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Roles {
-    /// All of them `*`.
+    /// All frameworks are in `*`.
     Single,
-    /// Each one of its own.
+    /// Each framework has its own role.
     Own,
 }
 
@@ -40,7 +40,8 @@ pub(super) const EMPTY: &str = "cpus:24; mem:65536; disk:1048576; ports:[31000-3
 /// The shape of Mesos' own DeclineOffers and SuppressOffers.
 pub(super) const USED_TOTAL: &str = "cpus:24; mem:4096; disk:4096; ports:[31000-32000]";
 
-/// What is in use on it: 16 cores and 16 ranges of ports, so that 15 single ports are left.
+/// The resources in use on that shape: 16 cores and 16 ranges of ports, so that 15 single ports are
+/// left.
 pub(super) fn used() -> anyhow::Result<Resources> {
     let singles: Vec<String> = (0..15).map(|n| format!("{0}-{0}", 31000 + 2 * n)).collect();
     let ports = format!("ports:[{}, 31030-32000]", singles.join(", "));
@@ -71,7 +72,8 @@ impl Bench {
         self.frameworks.get(n).context("one framework too few")
     }
 
-    /// All agents alike. Each has a total of its own, parsed once: what the wire would bring.
+    /// Specs for identical agents. Each has its own total, parsed once, as if it had arrived over
+    /// the wire.
     pub(super) fn agent_specs(
         &self,
         total: &str,
@@ -123,7 +125,7 @@ impl Bench {
         offers
     }
 
-    /// Gives everything back.
+    /// Recovers all offered resources.
     pub(super) fn recover(&mut self, offers: &[Allocation], recovery: Recovery) {
         for offer in offers {
             let grant = grant_of(offer);

@@ -1,4 +1,4 @@
-//! Full cycles over everything, cycles with nothing left, and one agent that comes free.
+//! Full allocation cycles, cycles with nothing left, and cycles after one agent is freed.
 
 use allotment_allocator::{Grant, Recovery};
 
@@ -6,10 +6,10 @@ use super::cluster::{Bench, EMPTY, Roles, USED_TOTAL, grant_of, used as in_use};
 use super::timing::{Samples, peak};
 use crate::report::Number;
 
-/// How often everything is given back and allocated again.
+/// How many times everything is recovered and allocated again.
 const ROUNDS: usize = 4;
 
-/// What Mesos takes for a steady cycle, and its memory.
+/// Mesos' time for a steady cycle, and its memory.
 fn peer(agents: usize, roles: Roles) -> (&'static str, &'static str, &'static str) {
     match (agents, roles) {
         (10_000, Roles::Single) => ("Mesos 264 ms", "Mesos 17 ms", "Mesos 238 MB"),
@@ -20,8 +20,8 @@ fn peer(agents: usize, roles: Roles) -> (&'static str, &'static str, &'static st
     }
 }
 
-/// W-EMPTY: agents first, then frameworks; cycle 0, then everything is given back and allocated
-/// again; then a cycle with nothing left.
+/// W-EMPTY: adds agents and then frameworks, runs cycle 0, recovers and allocates everything again,
+/// and then runs a cycle with nothing left.
 pub(super) fn empty(
     agents: usize,
     frameworks: usize,
@@ -132,7 +132,7 @@ fn nothing_left(bench: &mut Bench, title: &str, peer: &str) -> anyhow::Result<Nu
     Ok(Number::new(&what, idle.median(), "≤ 10 µs", peer))
 }
 
-/// W-EMPTY at its largest: also one agent that comes free at a time.
+/// W-EMPTY at its largest, which also frees one agent at a time.
 pub(super) fn largest(agents: usize, frameworks: usize) -> anyhow::Result<Vec<Number>> {
     let roles = Roles::Single;
     let mut bench = Bench::new(agents, frameworks)?;
@@ -164,8 +164,8 @@ pub(super) fn largest(agents: usize, frameworks: usize) -> anyhow::Result<Vec<Nu
     Ok(numbers)
 }
 
-/// All agents are allocated; one after the other, in steps that visit them all, comes back and is
-/// allocated again.
+/// With all agents allocated, frees and reallocates one at a time, with a stride that visits them
+/// all.
 pub(super) fn one_freed(
     bench: &mut Bench,
     agents: usize,
@@ -195,7 +195,7 @@ pub(super) fn one_freed(
     Ok(samples)
 }
 
-/// W-USED: frameworks first, then agents on which two thirds run already.
+/// W-USED: adds frameworks and then agents on which two thirds are already in use.
 pub(super) fn used(agents: usize, frameworks: usize) -> anyhow::Result<Vec<Number>> {
     let roles = Roles::Single;
     let mut bench = Bench::new(agents, frameworks)?;

@@ -9,11 +9,11 @@ use super::cycles::used_specs;
 use super::timing::{Samples, peak, resident};
 use crate::report::Number;
 
-/// Never, for a benchmark.
+/// Effectively forever, for a benchmark.
 const YEAR: Duration = Duration::from_secs(31_536_000);
 
-/// The saturated cycle is the one after the last decline, with news from every agent: Mesos'
-/// measure. And once more after every framework subscribed anew, which ends no filter.
+/// Measures the saturated cycle as Mesos does: the one after the last decline, with every agent
+/// changed. Measures it again after every framework has resubscribed, which clears no filter.
 pub(super) fn saturated(
     agents: usize,
     frameworks: usize,
@@ -38,7 +38,8 @@ pub(super) fn saturated(
         if round < frameworks {
             offers = cycle.time(|| bench.cycle());
         } else {
-            // The last one: every agent has news, every framework declined every agent.
+            // The last cycle: every agent has changed, and every framework has declined every
+            // agent.
             offers = saturated.time(|| bench.cycle());
             anyhow::ensure!(offers.is_empty(), "{} offers when saturated", offers.len());
         }
@@ -117,7 +118,7 @@ pub(super) fn saturated(
     Ok(numbers)
 }
 
-/// One framework forgets its filters, and is offered every agent.
+/// One framework clears its filters, and is offered every agent.
 fn revived(bench: &mut Bench, agents: usize) -> anyhow::Result<String> {
     let framework = bench.framework(0)?.clone();
     let mut samples = Samples::default();

@@ -1,5 +1,5 @@
-//! The grid of agents and frameworks: a full cycle grows with the agents that change, one agent
-//! that comes free does not grow at all. Printed, and drawn.
+//! Prints and plots the grid of agents and frameworks. A full cycle grows with the number of
+//! changed agents, while freeing one agent takes constant time.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -73,12 +73,12 @@ const WIDTH: f64 = 360.0;
 const HEIGHT: f64 = 260.0;
 const LEFT: f64 = 70.0;
 const TOP: f64 = 50.0;
-/// From light to dark with the frameworks.
+/// From light to dark as the number of frameworks grows.
 const COLOURS: [&str; 6] = [
     "#f2a541", "#d9822b", "#a1632c", "#6aa9d6", "#1b6ca8", "#0b3c5d",
 ];
 
-/// Two panels, both axes logarithmic: what a full cycle takes, and one agent that comes free.
+/// Two log-log panels: the time of a full cycle, and of freeing one agent.
 fn plot(rows: &[(usize, Vec<Cell>)]) -> String {
     let mut out = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {} {}\" \

@@ -81,7 +81,7 @@ pub(super) fn large_and_small_quota(small: usize, large: usize) -> anyhow::Resul
     ])
 }
 
-/// Every role has what it was promised, exactly.
+/// Checks that every role has exactly its guarantee.
 fn check_quotas(bench: &Bench, small: usize, large: usize) -> anyhow::Result<()> {
     for n in 0..small + large {
         let role = Roles::Own.of(n)?;
@@ -95,7 +95,7 @@ fn check_quotas(bench: &Bench, small: usize, large: usize) -> anyhow::Result<()>
     Ok(())
 }
 
-/// What a framework of MultiFrameworkAllocations still has to do.
+/// The remaining work of a framework in MultiFrameworkAllocations.
 struct Work {
     tasks_left: u32,
     task: Resources,
@@ -181,7 +181,7 @@ pub(super) fn finishing_frameworks() -> anyhow::Result<Vec<Number>> {
     ])
 }
 
-/// Why one framework was offered nothing, in the three situations that say most.
+/// Explains why one framework was offered nothing, in the three most informative situations.
 pub(super) fn explanation(agents: usize) -> anyhow::Result<Vec<Number>> {
     let mut numbers = Vec::new();
     // Others hold everything.
@@ -194,7 +194,7 @@ pub(super) fn explanation(agents: usize) -> anyhow::Result<Vec<Number>> {
     bench.check_equal(&offers)?;
     let framework = bench.framework(0)?.clone();
     numbers.push(explained(&bench, &framework, "others hold it all", agents)?);
-    // It declined everything itself, and so did everybody else.
+    // It declined everything itself, as did all other frameworks.
     let mut bench = Bench::new(agents, 2)?;
     let specs = bench.agent_specs(EMPTY, |_| Ok(Vec::new()))?;
     let framework_specs = bench.framework_specs(Roles::Single)?;
@@ -225,7 +225,8 @@ fn explained(
     Ok(Number::new(&what, samples.median(), "≤ 10 ms", ""))
 }
 
-/// `tasks` tasks on each agent, each of another framework, so that no two holdings are one.
+/// Memory with `tasks` tasks on each agent, each of a different framework, so that no two
+/// allocations merge.
 pub(super) fn memory(
     agents: usize,
     frameworks: usize,

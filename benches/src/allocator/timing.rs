@@ -7,7 +7,7 @@ use nix::time::{ClockId, clock_gettime};
 
 use crate::report::{clock, percentile};
 
-/// How long something took, several times.
+/// Repeated timings of one operation.
 #[derive(Debug, Default)]
 pub(super) struct Samples {
     cpu: Vec<Duration>,
@@ -28,7 +28,7 @@ impl Samples {
         result
     }
 
-    /// `7.1 / 7.4 ms CPU, 7.5 ms wall`: the smallest and the median, and the median of the wall.
+    /// `7.1 / 7.4 ms CPU, 7.5 ms wall`: the minimum and median CPU time, and the median wall time.
     pub(super) fn median(mut self) -> String {
         let least = self.cpu.iter().min().copied().unwrap_or_default();
         let cpu = percentile(&mut self.cpu, 50);
@@ -57,7 +57,7 @@ impl Samples {
     }
 }
 
-/// Three digits that matter.
+/// Formats a duration with three significant digits.
 pub(super) fn short(duration: Duration) -> String {
     let micros = duration.as_secs_f64() * 1e6;
     match micros {
@@ -69,7 +69,7 @@ pub(super) fn short(duration: Duration) -> String {
     }
 }
 
-/// Resident memory of this process now and at most so far, in bytes.
+/// The current and peak resident memory of this process, in bytes.
 pub(super) fn resident() -> anyhow::Result<(u64, u64)> {
     let status = std::fs::read_to_string("/proc/self/status")?;
     let field = |name: &str| -> anyhow::Result<u64> {
@@ -83,7 +83,7 @@ pub(super) fn resident() -> anyhow::Result<(u64, u64)> {
     Ok((field("VmRSS:")?, field("VmHWM:")?))
 }
 
-/// The most resident memory so far, for people.
+/// The peak resident memory, formatted for output.
 pub(super) fn peak() -> anyhow::Result<String> {
     let (_, peak) = resident()?;
     Ok(format!("{} MB", peak / 1_000_000))

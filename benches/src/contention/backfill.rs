@@ -54,7 +54,7 @@ struct Outcome {
     waits: Vec<(usize, Duration)>,
 }
 
-/// Measures.
+/// Runs the benchmark.
 pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     let trace = trace(args);
     let work: u64 = trace.iter().map(|j| j.cores as u64 * j.sleep_secs).sum();

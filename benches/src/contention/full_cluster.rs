@@ -45,7 +45,7 @@ const LONG_SLEEP_SECS: u64 = 120;
 #[derive(Debug, Clone, Copy)]
 struct Tenant {
     name: &'static str,
-    /// Of each task.
+    /// The cores of each task.
     cores: usize,
 }
 
@@ -75,7 +75,7 @@ struct Arrival {
     remaining: Vec<Duration>,
 }
 
-/// Measures.
+/// Runs the benchmark.
 pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     println!(
         "seed {}: {NARROW_JOBS} 1-core jobs of 15 to 45 s on {AGENTS} x {CORES_EACH} cores\n",

@@ -40,7 +40,7 @@ struct Phase {
     machine_busy: f64,
 }
 
-/// Measures.
+/// Runs the benchmark.
 pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     let cores = std::thread::available_parallelism()?.get();
     let cluster = Local::start(allot, 1, cores as f64 + CLIENT_CPUS, &["--oversubscribe"])?;

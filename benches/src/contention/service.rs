@@ -30,7 +30,7 @@ pub(crate) enum Program {
     },
 }
 
-/// Runs one of them.
+/// Runs the service or the load generator.
 pub(crate) fn run(program: &Program) -> anyhow::Result<()> {
     match *program {
         Program::Serve { port } => serve(port),

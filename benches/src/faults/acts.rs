@@ -1,4 +1,4 @@
-//! How each fault is done, held and undone.
+//! How each fault is injected, held and reverted.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use super::{Night, masters_well, until};
 use crate::clock;
 use crate::load::OfferMode;
 
-/// How long each of the turns of a link that flaps takes.
+/// The duration of each phase of a flapping link.
 const FLAP: Duration = Duration::from_millis(700);
 
 impl Night<'_> {
-    /// Does it, waits, and undoes it.
+    /// Injects the fault, waits, and reverts it.
     pub(super) fn commit(&mut self, fault: Fault) -> anyhow::Result<()> {
         let leader = until("a leader is elected", || self.roles.leader())?;
         let follower = (leader + 1) % masters().len();
@@ -89,7 +89,7 @@ impl Night<'_> {
         Ok(())
     }
 
-    /// As an operator upgrades: one role after the other, each back before the next one goes.
+    /// Restarts one component at a time, as in an upgrade. Each is back before the next one stops.
     fn rolling_restart(&mut self) -> anyhow::Result<()> {
         for host in 0..LOAD {
             self.roles.stop(host)?;
@@ -110,13 +110,13 @@ impl Night<'_> {
         Ok(())
     }
 
-    /// The leader must end with a sentence rather than go on without a disk, and say the same when
-    /// it is started on the full one.
+    /// The leader must exit with an error instead of running without a disk, and report the same
+    /// error when started on the full disk.
     fn leader_disk_full(&mut self, leader: HostId, lasts: Duration) -> anyhow::Result<()> {
         let disk = self.roles.disks.get(leader).context("a disk")?;
         disk.fill()?;
         let begun = clock();
-        // Something to write: whether it is answered matters to nobody.
+        // Cause writes. Their responses do not matter.
         let mut instances = 2;
         while self.roles.runs(leader)? && begun.elapsed() < Duration::from_secs(30) {
             let _ = self
@@ -188,7 +188,7 @@ impl Night<'_> {
     }
 }
 
-/// Everybody but the operator and this host.
+/// All hosts except the operator's and this one.
 fn others(host: HostId) -> Vec<HostId> {
     (0..DESK).filter(|other| *other != host).collect()
 }
@@ -227,7 +227,7 @@ fn break_links(rules: &mut Rules, kind: Kind, leader: HostId, agent: HostId) {
         Kind::AgentCutOff => cut_off(rules, agent),
         Kind::AgentMute => rules.cut(&[agent], &others(agent)),
         Kind::FrameworkCutOff => cut_off(rules, LOAD),
-        // Nothing that a link can do.
+        // These are not link faults.
         Kind::LeaderKilled
         | Kind::FollowerKilled
         | Kind::LeaderStopped

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::ensure;
 
-/// Unmounted when it is dropped.
+/// A small disk, unmounted when it is dropped.
 #[derive(Debug)]
 pub(super) struct Disk {
     at: PathBuf,
@@ -31,11 +31,11 @@ impl Disk {
         self.at.join("filler")
     }
 
-    /// Takes all the room that is left.
+    /// Fills all remaining space.
     pub(super) fn fill(&self) -> anyhow::Result<()> {
         let mut filler = std::fs::File::create(self.filler())?;
         let zeros = vec![0; 1 << 16];
-        // Smaller and smaller pieces, until not a page is left.
+        // Write smaller and smaller chunks, until no page is left.
         for len in [1 << 16, 4096, 1] {
             while filler
                 .write_all(zeros.get(..len).unwrap_or_default())
@@ -45,7 +45,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Gives it back.
+    /// Frees the filled space.
     pub(super) fn free(&self) -> anyhow::Result<()> {
         Ok(std::fs::remove_file(self.filler())?)
     }
@@ -53,7 +53,7 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // Lazily: a process that is about to end may still have files there.
+        // Unmount lazily, since an exiting process may still have files open there.
         let _gone = Command::new("umount").arg("-l").arg(&self.at).status();
     }
 }

@@ -1,13 +1,13 @@
-//! A cluster under load while masters, agents, frameworks, links and disks fail, one after the
-//! other, and the books afterwards.
+//! A cluster under load while masters, agents, frameworks, links and disks fail one after another,
+//! with the ledger checked at the end.
 //!
-//! Three masters, five agents, services and batch run as real processes, each on a host
-//! (`net`) with a disk (`disk`) of its own. A framework launches tasks all the while, an app
-//! keeps three instances, and jobs wait in the queue. After each fault everything must be well
-//! again by itself; at the end every task, job and instance must be accounted for.
+//! Three masters, five agents, services and batch run as real processes, each with its own host
+//! (`net`) and disk (`disk`). A framework launches tasks continuously, an app keeps three
+//! instances, and jobs wait in the queue. After each fault the cluster must recover by itself. At
+//! the end, every task, job and instance must be accounted for.
 //!
-//! - `plan`: which faults come when. - `acts`: how each is done and undone.
-//! - `roles`: the processes. - `net`, `rules`: the links. - `disk`: the disks.
+//! - `plan`: the schedule of faults. `acts`: how each is injected and reverted.
+//! - `roles`: the processes. `net`, `rules`: the links. `disk`: the disks.
 
 mod acts;
 mod disk;
@@ -31,17 +31,17 @@ use crate::load::{self, Books, OfferMode, Plan};
 use plan::{Fault, Kind};
 use roles::{BATCH, LOAD, Roles, SERVICES, agents, masters};
 
-/// How long a cluster may take to be well again. The slowest ways are those that wait for others
-/// to give up: an agent's back-off, a framework's, and 20 s until an agent is unreachable. The
-/// rest is for a busy machine.
+/// How long a cluster may take to recover. The slowest recoveries wait for timeouts: an agent's
+/// back-off, a framework's, and 20 s until an agent is unreachable. The rest is a margin for a busy
+/// machine.
 const WELL_TIMEOUT: Duration = Duration::from_secs(120);
 /// Instances of the app.
 const INSTANCES: usize = 3;
 /// Jobs submitted after each fault.
 const JOBS: usize = 5;
-/// So many tasks must end after a fault before the next one begins.
+/// This many tasks must end after a fault before the next one starts.
 const TASKS_BETWEEN: usize = 10;
-/// The most wrongs that are told one by one.
+/// The maximum number of violations that are reported individually.
 const WRONGS_TOLD: usize = 20;
 
 /// Arguments.
@@ -64,10 +64,10 @@ pub struct Args {
     pub rate: f64,
 }
 
-/// What is said while it goes on.
+/// Receives progress messages.
 type Say<'a> = &'a dyn Fn(&str);
 
-/// Everything that takes part.
+/// The state of one fault run.
 struct Night<'a> {
     roles: Roles,
     books: Books,
@@ -77,15 +77,15 @@ struct Night<'a> {
     say: Say<'a>,
     /// Jobs that were submitted, by cluster.
     jobs: Vec<String>,
-    /// How many faults there were.
+    /// The number of faults so far.
     n_faults: usize,
 }
 
-/// Runs it, and returns what it added up to, in words.
+/// Runs the faults and returns a textual summary.
 ///
 /// # Errors
-/// It cannot be set up, a fault is not survived, or the books do not balance: in sentences, with
-/// the folder that holds every role's log.
+/// Fails if setup fails, a fault is not survived, or the ledger does not balance. The message names
+/// the directory with every component's log.
 pub fn run(allot: &Path, args: &Args, say: Say<'_>) -> anyhow::Result<String> {
     ensure!(
         nix::unistd::geteuid().is_root(),
@@ -162,7 +162,7 @@ fn survive(
 
 impl<'a> Night<'a> {
     fn begin(allot: &Path, args: &Args, folder: &Path, say: Say<'a>) -> anyhow::Result<Self> {
-        // Tasks of any user may write what they did.
+        // Tasks of any user must be able to write their records.
         let proof = folder.join("tasks");
         std::fs::write(&proof, "")?;
         std::fs::write(folder.join("jobs"), "")?;
@@ -259,7 +259,8 @@ impl<'a> Night<'a> {
         Ok(())
     }
 
-    /// Waits until everybody is there, the app is whole and `n_tasks` more tasks have ended.
+    /// Waits until all components are present, the app has all its instances and `n_tasks` more
+    /// tasks have ended.
     fn well(&mut self, n_tasks: usize) -> anyhow::Result<()> {
         let before = self.books.look().n_ended();
         for host in 0..LOAD {
@@ -295,7 +296,7 @@ impl<'a> Night<'a> {
         })
     }
 
-    /// Lets everything come to its end and adds up.
+    /// Lets all work finish and checks the ledger.
     fn end(mut self) -> anyhow::Result<String> {
         self.mode.send(OfferMode::Drain)?;
         let waited = until("every task of the load has ended", || {
@@ -309,7 +310,7 @@ impl<'a> Night<'a> {
             Ok(())
         });
         if let Err(error) = waited {
-            // The books say it more exactly.
+            // The ledger reports the problem more precisely.
             (self.say)(&format!("{error:#}"));
         }
         for jobs in &self.jobs {
@@ -322,7 +323,7 @@ impl<'a> Night<'a> {
         ended.map_err(|_| anyhow::anyhow!("the load panicked"))??;
         self.roles.allot(&["app", "rm", "/sleep"])?;
         for agent in agents() {
-            // Out of the cluster for good: its containers are ended and removed.
+            // Remove the agent permanently, which stops and deletes its containers.
             self.roles.signal(agent, Signal::SIGUSR1)?;
             self.roles.ended(agent)?;
         }
@@ -383,10 +384,10 @@ fn count(rows: &[Value], what: &str, state: &str, n: usize) -> anyhow::Result<()
     Ok(())
 }
 
-/// Tries until it succeeds.
+/// Retries until the closure succeeds.
 ///
 /// # Errors
-/// It did not within [`WELL_TIMEOUT`]: what stood in the way at last.
+/// Returns the last error if it did not succeed within [`WELL_TIMEOUT`].
 fn until<T>(what: &str, mut look: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let begun = clock();
     loop {

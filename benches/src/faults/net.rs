@@ -1,9 +1,9 @@
-//! A network of hosts on one machine, and in our hands.
+//! A network of hosts on one machine, controlled by this process.
 //!
-//! Each host is a network namespace with one interface, and every packet passes through this
-//! process, which decides by its `Rules` what becomes of it. A bridge with `tc` would do the same
-//! where the kernel has `netem` and packet actions; not every kernel has, and this needs only
-//! `/dev/net/tun`, `ip` and root. The namespaces have no names: they end with their processes.
+//! Each host is a network namespace with one interface. Every packet passes through this process,
+//! whose `Rules` decide what happens to it. A bridge with `tc` would do the same on kernels with
+//! `netem` and packet actions, but not every kernel has them, and this needs only `/dev/net/tun`,
+//! `ip` and root. The namespaces are anonymous and end with their processes.
 
 use std::fs::File;
 use std::net::Ipv4Addr;
@@ -20,7 +20,7 @@ use tokio_tun::Tun;
 
 use super::rules::{HostId, Rules, Verdict};
 
-/// Ethernet's.
+/// The Ethernet MTU.
 const PACKET_LEN_MAX: usize = 1500;
 
 /// One host.
@@ -31,13 +31,13 @@ pub struct Host {
     space: File,
 }
 
-/// All of them, and what is between them.
+/// All hosts and the links between them.
 #[derive(Debug)]
 pub struct Net {
     /// In the order of their addresses.
     pub hosts: Vec<Host>,
     rules: Arc<Mutex<Rules>>,
-    // Carries the packets until it is dropped.
+    // Forwards packets until it is dropped.
     _switch: Runtime,
 }
 
@@ -70,13 +70,13 @@ impl Net {
         })
     }
 
-    /// Changes what becomes of packets from now on.
+    /// Changes the rules for future packets.
     pub(super) fn change(&self, how: impl FnOnce(&mut Rules)) {
         how(&mut self.rules.lock().unwrap_or_else(PoisonError::into_inner));
     }
 }
 
-/// Makes a namespace and its one interface. The calling thread is lost to it.
+/// Creates a namespace with one interface. The calling thread stays in that namespace.
 fn make_host(address: Ipv4Addr, switch: &Runtime) -> anyhow::Result<(Host, Tun)> {
     unshare(CloneFlags::CLONE_NEWNET).context("a network namespace requires root")?;
     let space = File::open("/proc/thread-self/ns/net")?;
@@ -104,7 +104,7 @@ fn make_host(address: Ipv4Addr, switch: &Runtime) -> anyhow::Result<(Host, Tun)>
     Ok((Host { address, space }, link))
 }
 
-/// Carries what one host sends, until the runtime ends.
+/// Forwards the packets that one host sends, until the runtime ends.
 async fn carry(from: HostId, links: Vec<Arc<Tun>>, rules: Arc<Mutex<Rules>>) {
     let mut packet = vec![0; PACKET_LEN_MAX];
     while let Some(link) = links.get(from)
@@ -122,7 +122,7 @@ async fn carry(from: HostId, links: Vec<Arc<Tun>>, rules: Arc<Mutex<Rules>>) {
         };
         match verdict {
             Verdict::Lose => {}
-            // A host that is gone hears nothing.
+            // A host that is gone receives nothing.
             Verdict::Pass => drop(link.send(packet).await),
             Verdict::Delay(delay) => {
                 let (link, packet) = (Arc::clone(link), packet.to_vec());
@@ -135,7 +135,7 @@ async fn carry(from: HostId, links: Vec<Arc<Tun>>, rules: Arc<Mutex<Rules>>) {
     }
 }
 
-/// To which host an IPv4 packet goes.
+/// The destination host of an IPv4 packet.
 fn address(packet: &[u8]) -> Option<(HostId, &[u8])> {
     let to: &[u8; 4] = packet.get(16..20)?.try_into().ok()?;
     match (packet.first()? >> 4, to) {
@@ -145,8 +145,8 @@ fn address(packet: &[u8]) -> Option<(HostId, &[u8])> {
 }
 
 impl Host {
-    /// Does something as this host: sockets that are opened and processes that are started
-    /// belong to it.
+    /// Runs a closure on this host: the sockets that it opens and the processes that it starts
+    /// belong to the host.
     pub fn run<T: Send>(&self, act: impl FnOnce() -> T + Send) -> anyhow::Result<T> {
         std::thread::scope(|scope| {
             let done = scope.spawn(|| {
@@ -158,26 +158,27 @@ impl Host {
         })
     }
 
-    /// The calling thread is on this host from now on.
+    /// Moves the calling thread to this host.
     pub(super) fn enter(&self) -> anyhow::Result<()> {
         setns(&self.space, CloneFlags::CLONE_NEWNET)
             .with_context(|| format!("cannot enter host {}", self.address))
     }
 
-    /// Another handle of the same host.
+    /// Another handle to the same host.
     pub(super) fn same(&self) -> anyhow::Result<Self> {
         let space = self.space.try_clone()?;
         let address = self.address;
         Ok(Self { address, space })
     }
 
-    /// SIGKILL for every process on it: roles, launchers and tasks, as a power cut would.
+    /// Sends SIGKILL to every process on the host, like a power cut: components, launchers and
+    /// tasks.
     pub(super) fn kill_all(&self) -> anyhow::Result<()> {
         let space = format!("net:[{}]", self.space.metadata()?.ino());
         let own = std::process::id();
         for entry in std::fs::read_dir("/proc")?.flatten() {
             let pid = entry.file_name().to_str().and_then(|pid| pid.parse().ok());
-            // Processes come and go.
+            // The process may have exited in the meantime.
             let Ok(found) = std::fs::read_link(entry.path().join("ns/net")) else {
                 continue;
             };

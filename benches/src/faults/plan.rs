@@ -1,55 +1,56 @@
-//! Which faults come in which order, from a seed; pure.
+//! The sequence of faults, as a pure function of a seed.
 
 use std::fmt;
 use std::time::Duration;
 
-/// One way to harm a cluster.
+/// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// SIGKILL, and later a new start on the same folder.
+    /// SIGKILL, and later a restart on the same directory.
     LeaderKilled,
     FollowerKilled,
-    /// SIGSTOP: it wakes up and believes that it still leads.
+    /// SIGSTOP. The leader resumes believing that it still leads.
     LeaderStopped,
-    /// Nothing reaches it and nothing it sends arrives.
+    /// The leader can neither send nor receive.
     LeaderCutOff,
-    /// The same towards the other masters alone: agents and frameworks still hear it.
+    /// The leader is cut off from the other masters only. Agents and frameworks still reach it.
     LeaderCutFromMasters,
-    /// What it sends is lost; it hears everybody.
+    /// The leader can receive but not send.
     LeaderMute,
-    /// What is sent to it is lost; everybody hears it.
+    /// The leader can send but not receive.
     LeaderDeaf,
     /// No master reaches another.
     MastersApart,
-    /// The leader with half of the agents on one side, everybody else on the other.
+    /// A partition with the leader and half of the agents on one side, and all other hosts on the
+    /// other.
     Split,
-    /// The leader is cut off and back again in quick turns.
+    /// The leader is cut off and reconnected in quick succession.
     Flapping,
-    /// Packets are slow, some are lost, some overtake others.
+    /// Packets are delayed, and some are lost or reordered.
     BadWeather,
-    /// The leader cannot write any more.
+    /// The leader can no longer write.
     LeaderDiskFull,
     AgentKilled,
-    /// Agent, launcher and tasks at once, as by a power cut.
+    /// Agent, launcher and tasks are killed at once, as by a power cut.
     AgentPowerCut,
     AgentStopped,
     AgentCutOff,
-    /// What the agent sends is lost.
+    /// The agent can receive but not send.
     AgentMute,
     AgentDiskFull,
-    /// The load generator leaves without a word, and comes back.
+    /// The load generator disconnects without notice, and returns.
     FrameworkAway,
     FrameworkCutOff,
     ServicesKilled,
     BatchKilled,
-    /// SIGKILL for every process of every role at once.
+    /// SIGKILL for every process of every component at once.
     AllKilled,
-    /// Every role is ended and started again, one after the other.
+    /// Every component is stopped and restarted, one at a time.
     RollingRestart,
 }
 
 impl Kind {
-    /// All there are.
+    /// All kinds.
     const ALL: [Self; 24] = [
         Self::LeaderKilled,
         Self::FollowerKilled,
@@ -89,10 +90,10 @@ impl Kind {
         name
     }
 
-    /// By its name.
+    /// Parses a kind's name.
     ///
     /// # Errors
-    /// A sentence with all names.
+    /// Fails with a message that lists all names.
     pub(super) fn parse(name: &str) -> Result<Self, String> {
         let found = Self::ALL.into_iter().find(|kind| kind.name() == name);
         found.ok_or_else(|| {
@@ -108,14 +109,14 @@ impl fmt::Display for Kind {
     }
 }
 
-/// One fault, for so long.
+/// One fault and its duration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Fault {
     pub(super) kind: Kind,
     pub(super) lasts: Duration,
 }
 
-/// The short form: one of every family, briefly.
+/// The short run: one brief fault of every family.
 pub(super) fn short() -> Vec<Fault> {
     [
         (Kind::LeaderKilled, 2),
@@ -135,7 +136,7 @@ pub(super) fn short() -> Vec<Fault> {
     .into()
 }
 
-/// Every fault in an order of its own in each round, and for a time of its own; without end.
+/// An endless sequence of rounds. Each has every fault, in random order and with random durations.
 pub(super) fn night(seed: u64) -> impl Iterator<Item = Fault> {
     let mut dice = fastrand::Rng::with_seed(seed);
     std::iter::from_fn(move || {
@@ -143,9 +144,9 @@ pub(super) fn night(seed: u64) -> impl Iterator<Item = Fault> {
         dice.shuffle(&mut round);
         let round = round.map(|kind| {
             let seconds = match kind {
-                // What the design promises to survive.
+                // The pause that the design guarantees to survive.
                 Kind::LeaderStopped => 30,
-                // Longer than agents may be silent, every other time.
+                // Half of the time, longer than the agent timeout.
                 Kind::AgentCutOff | Kind::AgentMute | Kind::AgentStopped => {
                     dice.choice([8, 30]).unwrap_or(8)
                 }

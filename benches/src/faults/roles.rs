@@ -1,4 +1,4 @@
-//! The roles of a cluster as real processes, each on a host of its own.
+//! The components of a cluster as real processes, each on its own host.
 
 use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
@@ -20,16 +20,17 @@ pub(super) const N_AGENTS: usize = 5;
 pub(super) const SERVICES: HostId = N_MASTERS + N_AGENTS;
 pub(super) const BATCH: HostId = SERVICES + 1;
 pub(super) const LOAD: HostId = BATCH + 1;
-/// Where the operator sits. Never cut off.
+/// The operator's host, which is never cut off.
 pub(super) const DESK: HostId = LOAD + 1;
 pub(super) const N_HOSTS: u8 = 12;
 
-/// A disk that fills when it is told to: large enough for all that a night writes.
+/// The size of a disk that can be filled on demand: large enough for everything that a long run
+/// writes.
 const DISK_MIB: u32 = 192;
-/// An orderly end takes no longer, even on a busy machine.
+/// The timeout of a graceful exit, sufficient even on a busy machine.
 const END_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Which hosts have which part.
+/// The hosts of the masters.
 pub(super) fn masters() -> std::ops::Range<HostId> {
     0..N_MASTERS
 }
@@ -38,19 +39,19 @@ pub(super) fn agents() -> std::ops::Range<HostId> {
     N_MASTERS..SERVICES
 }
 
-/// One role.
+/// One component.
 #[derive(Debug)]
 pub(super) struct Role {
     /// Such as `master-1`.
     pub(super) name: String,
-    /// `allot` and these.
+    /// The arguments of `allot`.
     arguments: Vec<String>,
     child: Option<Child>,
-    /// Where its stderr goes, all runs one after the other.
+    /// The file to which the stderr of all its runs is appended.
     pub(super) log: PathBuf,
 }
 
-/// All of them, on their hosts and disks.
+/// All components, with their hosts and disks.
 #[derive(Debug)]
 pub(super) struct Roles {
     // Dropped in this order: processes before the network before the disks.
@@ -63,7 +64,7 @@ pub(super) struct Roles {
 }
 
 impl Roles {
-    /// Prepares everything in `folder`; nothing runs yet.
+    /// Prepares everything in the given directory, without starting anything.
     pub(super) fn new(allot: &Path, folder: &Path, seed: u64) -> anyhow::Result<Self> {
         let net = Net::new(N_HOSTS, seed)?;
         let at = |host: HostId| net.hosts.get(host).map(|h| h.address.to_string());
@@ -100,7 +101,7 @@ impl Roles {
                 host if host < N_MASTERS => add(&[
                     "--data",
                     &data,
-                    // A night has less patience than Mesos' 75 s.
+                    // Use shorter timeouts than Mesos' 75 s.
                     "--agent-ping-interval=2s",
                     "--agent-timeout=20s",
                 ]),
@@ -138,12 +139,12 @@ impl Roles {
         self.roles.get(host).context("a host with a role")
     }
 
-    /// Starts a role; it may take a while to be ready, and whoever needs that asks.
+    /// Starts a component without waiting until it is ready.
     pub(super) fn start(&mut self, host: HostId) -> anyhow::Result<()> {
         self.start_with(host, &[])
     }
 
-    /// The same with more arguments.
+    /// Starts a component with additional arguments.
     pub(super) fn start_with(&mut self, host: HostId, more: &[&str]) -> anyhow::Result<()> {
         let role = self.role(host)?;
         ensure!(role.child.is_none(), "{} is already running", role.name);
@@ -167,7 +168,7 @@ impl Roles {
         Ok(())
     }
 
-    /// Sends a signal to a role's process.
+    /// Sends a signal to a component's process.
     pub(super) fn signal(&self, host: HostId, signal: Signal) -> anyhow::Result<()> {
         let role = self.role(host)?;
         let child = role.child.as_ref();
@@ -176,7 +177,7 @@ impl Roles {
         Ok(())
     }
 
-    /// SIGKILL; tasks of an agent go on.
+    /// Sends SIGKILL. An agent's tasks keep running.
     pub(super) fn kill(&mut self, host: HostId) -> anyhow::Result<()> {
         let Some(mut child) = self.roles.get_mut(host).and_then(|role| role.child.take()) else {
             return Ok(());
@@ -186,7 +187,7 @@ impl Roles {
         Ok(())
     }
 
-    /// SIGTERM, and waits; the exit code must be 0.
+    /// Sends SIGTERM and waits. The exit code must be 0.
     pub(super) fn stop(&mut self, host: HostId) -> anyhow::Result<()> {
         self.signal(host, Signal::SIGTERM)?;
         let code = self.ended(host)?;
@@ -198,7 +199,7 @@ impl Roles {
         Ok(())
     }
 
-    /// The exit code of a role that is about to end.
+    /// Waits for a component to exit, and returns its exit code.
     pub(super) fn ended(&mut self, host: HostId) -> anyhow::Result<Option<i32>> {
         let role = self.roles.get_mut(host).context("a host with a role")?;
         let mut child = role.child.take().context("a role that runs")?;
@@ -214,7 +215,7 @@ impl Roles {
         bail!("{} does not exit", role.name)
     }
 
-    /// Whether a role's process is there. One that ended by itself is told of by [`Self::ended`].
+    /// Whether a component's process is running. [`Self::ended`] reports one that exited by itself.
     pub(super) fn runs(&mut self, host: HostId) -> anyhow::Result<bool> {
         let role = self.roles.get_mut(host).context("a host with a role")?;
         match &mut role.child {
@@ -223,7 +224,7 @@ impl Roles {
         }
     }
 
-    /// `allot ARGS` at the operator's desk; stdout, or why there is none.
+    /// Runs `allot ARGS` on the operator's host, and returns its stdout or the error.
     pub(super) fn allot(&self, args: &[&str]) -> anyhow::Result<String> {
         let url = |host: HostId, port| -> anyhow::Result<String> {
             Ok(format!("http://{}:{port}", self.host(host)?.address))
@@ -253,7 +254,7 @@ impl Roles {
         Ok(serde_json::from_str(&listed)?)
     }
 
-    /// Which master leads.
+    /// The host of the leading master.
     pub(super) fn leader(&self) -> anyhow::Result<HostId> {
         let leads = |row: &serde_json::Value| row["leader"] == serde_json::json!(true);
         let all = self.list("master")?;

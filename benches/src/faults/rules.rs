@@ -1,15 +1,15 @@
-//! What becomes of a packet: pure, with dice of its own.
+//! Decides what happens to each packet. Pure, with its own random generator.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Which host, by its place in the network.
+/// A host's index in the network.
 pub(super) type HostId = usize;
 
 /// What to do with one packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// Nobody will know of it.
+    /// Drop it silently.
     Lose,
     /// Deliver it now.
     Pass,
@@ -17,21 +17,21 @@ pub(super) enum Verdict {
     Delay(Duration),
 }
 
-/// How bad every link is.
+/// The impairment of every link.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(super) struct Weather {
-    /// The part of all packets that is lost.
+    /// The fraction of packets that are lost.
     pub(super) loss: f64,
-    /// How long every packet takes at least.
+    /// The minimum delay of every packet.
     pub(super) latency: Duration,
-    /// And how much longer at most; so packets overtake each other, too.
+    /// The maximum additional delay, which also reorders packets.
     pub(super) jitter: Duration,
 }
 
 /// The state of the network.
 #[derive(Debug)]
 pub(super) struct Rules {
-    /// Ways on which everything is lost: from, to.
+    /// The directed links, as (from, to), that drop everything.
     cut: BTreeSet<(HostId, HostId)>,
     weather: Weather,
     dice: fastrand::Rng,
@@ -46,7 +46,7 @@ impl Rules {
         }
     }
 
-    /// Loses everything that any of `from` sends to any of `to`; the other way stays open.
+    /// Drops everything that any of `from` sends to any of `to`. The reverse direction stays open.
     pub(super) fn cut(&mut self, from: &[HostId], to: &[HostId]) {
         for from in from {
             self.cut.extend(to.iter().map(|to| (*from, *to)));
@@ -57,7 +57,7 @@ impl Rules {
         self.weather = weather;
     }
 
-    /// Every way is open and fast.
+    /// Removes all cuts and impairments.
     pub(super) fn heal(&mut self) {
         self.cut.clear();
         self.weather = Weather::default();

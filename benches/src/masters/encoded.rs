@@ -1,7 +1,7 @@
-//! What simulated agents say, as bytes from the beginning.
+//! Pre-encoded messages of simulated agents.
 //!
-//! A real agent makes its registration on a machine of its own. Here thousands of agents share the
-//! machine with the master that is measured, so they keep what they will have to say ready.
+//! A real agent encodes its registration on its own machine. Here thousands of agents share the
+//! machine with the measured master, so they keep their messages encoded in advance.
 
 use allotment_proto::allot;
 use allotment_proto::allot::agent_message::Message as Said;
@@ -14,8 +14,8 @@ use super::wire;
 /// `register` in `AgentMessage`.
 const REGISTER: u32 = 1;
 
-/// A task as a part of a registration. Encoded messages that follow each other are one message
-/// with the fields of all of them.
+/// A task as part of a registration. Concatenated protobuf messages decode as one message with the
+/// fields of all of them.
 #[derive(Clone, PartialEq, Message)]
 struct OneTask {
     /// As in `Register`.
@@ -29,7 +29,7 @@ pub(super) fn task(record: allot::TaskRecord) -> Bytes {
     OneTask { task }.encode_to_vec().into()
 }
 
-/// A registration with these tasks beside those that it lists itself, ready to be sent.
+/// Encodes a registration with these tasks in addition to those that it lists itself.
 pub(super) fn registration<'a>(
     register: &allot::Register,
     tasks: impl Iterator<Item = &'a Bytes> + Clone,

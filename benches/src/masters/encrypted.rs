@@ -1,4 +1,5 @@
-//! What certificates and TLS cost: each question in the clear and encrypted, in turn.
+//! The cost of certificates and TLS: each measurement alternates between plaintext and encrypted
+//! runs.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use super::{Place, number, rate, writes};
 use crate::cluster::Role;
 use crate::report::{Number, clock, note};
 
-/// Pairs of runs; the middle one counts.
+/// The number of pairs of runs. The median is reported.
 const PAIRS: usize = 3;
 
 pub(super) fn measure(place: &Place<'_>, seconds: u64) -> anyhow::Result<Vec<Number>> {
@@ -24,7 +25,7 @@ pub(super) fn measure(place: &Place<'_>, seconds: u64) -> anyhow::Result<Vec<Num
     ])
 }
 
-/// How much of what is done in the clear is done encrypted.
+/// The encrypted throughput as a fraction of the plaintext throughput.
 fn ratio(
     place: &Place<'_>,
     what: &str,
@@ -50,7 +51,7 @@ fn ratio(
     Ok(number(&what, format!("{middle:.2} x"), "0.80 x", ""))
 }
 
-/// From the command that lets a machine join to the end of its first task.
+/// The time from a machine's join command to the end of its first task.
 fn joined(place: &Place<'_>) -> anyhow::Result<Number> {
     let place = Place {
         is_secured: true,

@@ -1,4 +1,4 @@
-//! The leader is killed, again and again, until another one accepts launches.
+//! Kills the leader repeatedly, and measures the time until another one accepts launches.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -38,7 +38,7 @@ pub(super) fn measure(place: &Place<'_>, runs: usize) -> anyhow::Result<Vec<Numb
         let settled = fleet.counts.settled.load(Ordering::Relaxed);
         (settled >= n_tasks as u64).then_some(())
     })?;
-    // Launches a task now and then: the first one that is confirmed ends a failover.
+    // Launches a task periodically. The first confirmed launch marks the end of a failover.
     let probe = LoadClients::start(
         1,
         &Plan {

@@ -1,6 +1,5 @@
-//! Agents without machines: they speak the agents' protocol over real gRPC, and their tasks cost
-//! nothing. A task whose name begins with [`BRIEF`] has finished when it is launched, any other
-//! runs on.
+//! Simulated agents that use the agent protocol over real gRPC, and whose tasks cost nothing. A
+//! task whose name starts with [`BRIEF`] finishes at launch; any other keeps running.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,25 +21,25 @@ use super::trio::{Trio, until};
 use super::wire::{Next, Session};
 use crate::report::clock;
 
-/// How the names of tasks begin that finish at once.
+/// The name prefix of tasks that finish immediately.
 pub(super) const BRIEF: &str = "brief-";
-/// Beyond so many connections, agents share them. Each takes a file here and one at the master.
+/// Beyond this many connections, agents share them. Each uses a file here and one at the master.
 const CONNECTIONS_MAX: usize = 5_000;
 
-/// The pause after a session, twice as long after each that came to nothing.
+/// The pause after a session, doubled after each failed one.
 const BACK_OFF: Duration = Duration::from_millis(100);
 
 type Out = h2::SendStream<Bytes>;
 
-/// What all agents of a fleet count together.
+/// Counters shared by all agents of a fleet.
 #[derive(Debug, Default)]
 pub(super) struct Counts {
     registered: Mutex<BTreeMap<String, Leadership>>,
     /// Tasks that arrived.
     pub(super) launched: AtomicU64,
-    /// Acknowledgements of an end.
+    /// Acknowledgements of terminal updates.
     pub(super) closed: AtomicU64,
-    /// Tasks that run on, and whose first update was acknowledged.
+    /// Long-running tasks whose first update was acknowledged.
     pub(super) settled: AtomicU64,
     /// Standby connections that were opened.
     pub(super) standbys: AtomicU64,
@@ -48,24 +47,24 @@ pub(super) struct Counts {
     pub(super) resumed_handshakes: AtomicU64,
 }
 
-/// One leader's time, as agents see it.
+/// One leadership, as the agents observe it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Leadership {
     /// When its first agent registered.
     pub(super) since: Instant,
-    /// How many did so far.
+    /// The number of agents registered so far.
     pub(super) n_agents: usize,
 }
 
 impl Counts {
-    /// All leaderships so far, by the ids that they gave themselves.
+    /// All leaderships so far, by their master IDs.
     pub(super) fn leaderships(&self) -> BTreeMap<String, Leadership> {
         let registered = self.registered.lock();
         registered.unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-/// Many agents; they end with it.
+/// Many simulated agents, which stop when this is dropped.
 #[derive(Debug)]
 pub(super) struct Fleet {
     pub(super) counts: Arc<Counts>,
@@ -116,17 +115,18 @@ struct Agent {
     number: u64,
     info: mesos::AgentInfo,
     counts: Arc<Counts>,
-    /// As it will report them.
+    /// The tasks, encoded for the next registration.
     tasks: BTreeMap<TaskKey, Bytes>,
     frameworks: BTreeMap<String, mesos::FrameworkInfo>,
-    /// Updates that await their acknowledgement, with them.
+    /// The updates that await acknowledgement, by task.
     unacknowledged: BTreeMap<TaskKey, allot::StatusUpdate>,
     n_updates: u64,
     n_sessions: u64,
-    /// Where to go when the session ends, and over what time all agents do.
+    /// The master to connect to when the session ends, and the period over which agents spread
+    /// their reconnections.
     next: Option<Next>,
     spread: Duration,
-    /// Sessions since it was last registered.
+    /// The number of sessions since it was last registered.
     n_failures: u32,
 }
 
@@ -152,7 +152,7 @@ impl Agent {
         }
     }
 
-    /// One session after the other, without end.
+    /// Runs one session after another, indefinitely.
     async fn live(mut self, line: Arc<Line>, has_standby: bool) {
         let mut connection = 0;
         loop {
@@ -165,7 +165,7 @@ impl Agent {
             if next.is_none() && self.info.id.is_some() {
                 tokio::time::sleep(place.spread.mul_f64(fastrand::f64())).await;
             }
-            // However it ended: on to the next one.
+            // Start the next session regardless of how this one ended.
             let _ = self.session(&place, has_standby.then_some(&line)).await;
             let back_off = ExponentialBackoff::new(BACK_OFF, BACK_OFF * 64).delay(self.n_failures);
             self.n_failures += 1;
@@ -173,7 +173,7 @@ impl Agent {
         }
     }
 
-    /// `standby` is the line, if it is to keep a connection to the successor.
+    /// Runs one session. `standby` is set if the agent is to keep a connection to the successor.
     async fn session(
         &mut self,
         place: &Place,

@@ -1,4 +1,5 @@
-//! The leader of many agents is killed: until the next one knows them all, and all their tasks.
+//! Kills the leader of many agents, and measures the time until the next one knows all agents and
+//! their tasks.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -16,7 +17,7 @@ use crate::cpu;
 use crate::report::{Number, clock, ms, note};
 
 const TASKS_EACH: usize = 10;
-/// The most tasks that a master lets one framework have is a little above.
+/// Slightly below a master's limit of tasks per framework.
 const TASKS_PER_FRAMEWORK: usize = 50_000;
 
 pub(super) fn measure(
@@ -48,10 +49,10 @@ pub(super) fn measure(
     ])
 }
 
-/// How a leader came to know what its predecessor did.
+/// The cost for a new leader to recover its predecessor's state.
 pub(super) struct Back {
     pub(super) took: Duration,
-    /// CPU of the leader, and of the agents.
+    /// The CPU time of the leader, and of the agents.
     pub(super) leader: Duration,
     pub(super) agents: Duration,
     /// TLS handshakes of the agents in that time.
@@ -59,7 +60,8 @@ pub(super) struct Back {
     pub(super) n_resumed_handshakes: u64,
 }
 
-/// So many agents, frameworks with tasks on all of them, and how many tasks those are.
+/// Starts `n_agents` agents, and frameworks with tasks on all of them. Also returns the number of
+/// tasks.
 pub(super) fn filled(trio: &Trio, n_agents: usize) -> anyhow::Result<(Fleet, LoadClients, u64)> {
     let n_tasks = n_agents * TASKS_EACH;
     let begun = clock();
@@ -93,7 +95,7 @@ pub(super) fn filled(trio: &Trio, n_agents: usize) -> anyhow::Result<(Fleet, Loa
     Ok((fleet, lasting, n_tasks))
 }
 
-/// Kills the leader of so many agents.
+/// Kills the leader of `n_agents` agents and measures the recovery.
 pub(super) fn back(place: &Place<'_>, n_agents: usize) -> anyhow::Result<Back> {
     let mut trio = Trio::start(place)?;
     let masters = trio.addresses();
@@ -145,7 +147,7 @@ pub(super) fn back(place: &Place<'_>, n_agents: usize) -> anyhow::Result<Back> {
     })
 }
 
-/// How many agents and live tasks the leader says it knows.
+/// The numbers of agents and live tasks that the leader reports.
 async fn known(masters: &[String]) -> anyhow::Result<(u64, u64)> {
     let urls: Vec<String> = masters.iter().map(|at| format!("http://{at}")).collect();
     let leader = leader::find(&urls).await.map_err(anyhow::Error::msg)?;

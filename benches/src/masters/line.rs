@@ -1,7 +1,8 @@
-//! One connection to whoever leads, shared by some simulated agents.
+//! One connection to the leader, shared by several simulated agents.
 //!
-//! It goes the way of an agent (`docs/design/replication.md`, finding the leader): to the successor
-//! of the leader that it lost, or else it asks any master, which answers when somebody leads.
+//! It finds the leader as an agent does (`docs/design/replication.md`, finding the leader): it
+//! tries the lost leader's successor, or else queries any master, which responds once there is a
+//! leader.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,11 +16,11 @@ use tokio::sync::Mutex;
 use super::fleet::Counts;
 use super::wire::{Connection, Next};
 
-/// How long a master is asked to wait until somebody leads.
+/// How long a master is asked to wait for a leader.
 const WAIT_MS: u32 = 4000;
-/// How long the one that was named is waited for.
+/// How long to wait for the master that was named as the leader.
 const READY_MS: u32 = 1000;
-/// Nobody leads: the pause before all are asked again.
+/// The pause before all masters are queried again when there is no leader.
 const PAUSE: Duration = Duration::from_millis(50);
 /// As in the agent: the longest spread, and the multiple of it after which standby connections open.
 const SPREAD_MAX: Duration = Duration::from_secs(3);
@@ -27,17 +28,17 @@ const STANDBY_SPREADS: u32 = 3;
 /// As in the agent, added to that time.
 const STANDBY_DELAY: Duration = Duration::from_secs(2);
 
-/// A connection to the leader, or to the master that is to be the next.
+/// A connection to the leader, or to its designated successor.
 #[derive(Debug, Clone)]
 pub(super) struct Place {
-    /// Which of the line's connections it is.
+    /// The sequence number of this connection.
     pub(super) number: u64,
     pub(super) connection: Connection,
     url: String,
     cluster: String,
     /// The leader that was lost, when this is its successor.
     lost: Option<String>,
-    /// Over what time agents return that had no successor to go to.
+    /// The period over which agents without a known successor spread their reconnections.
     pub(super) spread: Duration,
 }
 
@@ -55,13 +56,13 @@ pub(super) struct Line {
     place: Mutex<Option<Place>>,
     /// The successor's URL, and an idle connection to it.
     standby: Mutex<Option<(String, Connection)>>,
-    /// The last place for which a standby connection was requested.
+    /// The number of the last connection for which a standby connection was requested.
     standby_for: AtomicU64,
     counts: Arc<Counts>,
 }
 
 impl Line {
-    /// `host:port` of each master, and what is shown to them.
+    /// Takes the `host:port` of each master, and the credentials to present to them.
     pub(super) fn new(masters: &[String], shown: Credentials, counts: Arc<Counts>) -> Self {
         Self {
             masters: masters.iter().map(|at| format!("http://{at}")).collect(),
@@ -73,7 +74,8 @@ impl Line {
         }
     }
 
-    /// Connects to the successor once all agents have had time to return; once for each place.
+    /// Connects to the successor after all agents have had time to reconnect, once for each leader
+    /// connection.
     pub(super) fn stand_by(self: &Arc<Self>, place: &Place, successor: String, spread: Duration) {
         if self.standby_for.fetch_max(place.number, Ordering::Relaxed) >= place.number {
             return;
@@ -91,8 +93,8 @@ impl Line {
         });
     }
 
-    /// A connection newer than the one that broke; whoever comes first makes it. An agent knows
-    /// where to go from a leader that had registered it, or from that one's successor.
+    /// Returns a connection newer than the broken one; the first caller opens it. An agent learns
+    /// where to go from a leader that registered it, or from that leader's successor.
     pub(super) async fn after(&self, broken: u64, next: Option<&Next>) -> Place {
         let mut place = self.place.lock().await;
         if let Some(place) = place.as_ref().filter(|place| place.number > broken) {
@@ -114,7 +116,7 @@ impl Line {
         place.insert(new).clone()
     }
 
-    /// By any of the masters.
+    /// Finds the leader through any master.
     async fn anywhere(&self) -> Place {
         loop {
             let first = fastrand::usize(..self.masters.len().max(1));
@@ -134,7 +136,7 @@ impl Line {
         }
     }
 
-    /// The leader that was lost, should it be there after all, or its successor.
+    /// Connects to the lost leader if it still leads, and otherwise to its successor.
     async fn follow(&self, old: Place, successor: &str) -> Option<Place> {
         if let Some(Asked::Leads(again)) = self.ask(&old.url, READY_MS).await {
             return Some(again);
@@ -186,7 +188,7 @@ impl Line {
     }
 }
 
-/// What a master says that was asked who leads.
+/// A master's response to a leader lookup.
 enum Asked {
     Leads(Place),
     Follows(String),

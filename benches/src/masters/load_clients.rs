@@ -10,31 +10,31 @@ use tokio::task::JoinSet;
 
 use crate::report::clock;
 
-/// How often a framework that hears nothing looks whether it may launch.
+/// How often a framework that receives no events checks whether it may launch.
 const NAP_MIN: Duration = Duration::from_millis(10);
 
 /// What each framework launches.
 #[derive(Debug, Clone)]
 pub(super) struct Plan {
     pub(super) masters: Vec<String>,
-    /// How its tasks' names begin.
+    /// The prefix of its task names.
     pub(super) prefix: String,
     pub(super) resources: Resources,
-    /// Tasks in one ACCEPT, at most.
+    /// The maximum number of tasks in one ACCEPT.
     pub(super) batch: u64,
-    /// Tasks that are not confirmed yet, at most.
+    /// The maximum number of unconfirmed tasks.
     pub(super) open_max: u64,
-    /// Tasks in all, at most.
+    /// The maximum total number of tasks.
     pub(super) total: u64,
-    /// Between two ACCEPTs, at least.
+    /// The minimum time between two ACCEPTs.
     pub(super) pause: Duration,
 }
 
-/// Frameworks; they end with it.
+/// The load frameworks, which stop when this is dropped.
 #[derive(Debug)]
 pub(super) struct LoadClients {
-    /// The newest subscription under which a task was launched and confirmed, counted from 1, and
-    /// when its first one was. Of one framework of them, whichever it is.
+    /// For any one of the frameworks: the newest subscription, counted from 1, in which a launch
+    /// was confirmed, and the time of that first confirmation.
     pub(super) accepted: watch::Receiver<(u64, Instant)>,
     _frameworks: JoinSet<anyhow::Result<()>>,
 }
@@ -92,7 +92,7 @@ impl Framework {
         let mut events = Vec::new();
         loop {
             let batch = scheduler.next_batch(&mut events);
-            // An error: nothing was said, and yet it may be time for the next launch.
+            // A timeout means that no event arrived, but the next launch may be due.
             if tokio::time::timeout(nap, batch).await == Ok(0) {
                 return Ok(());
             }
@@ -110,7 +110,7 @@ impl Framework {
             Event::Subscribed { .. } => {
                 self.n_subscriptions += 1;
                 self.since = self.n_launched;
-                // What was not confirmed before may never be.
+                // Earlier unconfirmed launches may never be confirmed.
                 self.n_confirmed = self.n_launched;
                 if self.is_done() {
                     calls.push(Call::Suppress);
@@ -167,8 +167,8 @@ impl Framework {
         }
     }
 
-    /// Uses offers as long as more tasks may be open, and keeps the others until then: declining
-    /// them would only bring them again.
+    /// Uses offers while more tasks may be open, and holds the others: declined offers would only
+    /// be sent again.
     fn launch(&mut self, calls: &mut Vec<Call>) -> anyhow::Result<()> {
         loop {
             let room = self.room().min(self.plan.batch);
@@ -209,7 +209,7 @@ impl Framework {
         Ok(Call::Accept {
             agent: offer.agent,
             offers: vec![offer.id],
-            // Too small an offer is not wanted again soon.
+            // Filter an offer that is too small.
             refuse_for: Some(if tasks.is_empty() {
                 Duration::from_secs(5)
             } else {

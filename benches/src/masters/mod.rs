@@ -1,14 +1,13 @@
-//! Three replicated masters as real processes: how fast they keep what they are told, how soon
-//! another one leads, how soon it knows everything again, and how many tasks pass through it.
+//! Three replicated masters as real processes: write throughput, failover time, state recovery time
+//! and task throughput.
 //!
-//! Agents and frameworks live in this process and speak real gRPC; see [`fleet`] and
-//! [`load_clients`]. Everything shares the machine with what it measures, so numbers are those of
-//! the whole.
+//! Agents and frameworks run in this process and use real gRPC; see [`fleet`] and [`load_clients`].
+//! They share the machine with the masters, so the numbers describe the whole system.
 //!
-//! - [`trio`]: the masters. - [`fleet`], [`mod@line`], [`wire`], [`encoded`]: agents. -
+//! - [`trio`]: the masters. [`fleet`], [`mod@line`], [`wire`], [`encoded`]: agents.
 //!   [`load_clients`]: frameworks.
-//! - [`failover`], [`knowledge`], [`rate`], [`reconnect`], [`writes`]: one question each; [`encrypted`]: what they are
-//!   when nobody can read along; [`page`]: what a browser sees of them.
+//! - [`failover`], [`knowledge`], [`rate`], [`reconnect`], [`writes`]: one measurement each.
+//!   [`encrypted`]: their cost with TLS. [`page`]: the web UI in a browser.
 //! - [`mesos`]: the Mesos HTTP APIs.
 
 mod encoded;
@@ -34,7 +33,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::report::{Number, note, table};
 
-/// Open files that the largest fleet takes, with room.
+/// The open file limit for the largest fleet, with a margin.
 const FILES: u64 = 65_536;
 
 /// Arguments.
@@ -114,10 +113,10 @@ impl Default for Args {
     }
 }
 
-/// Measures.
+/// Runs the benchmarks.
 pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     allow_files()?;
-    // Whatever the environment says: those of each trio are installed there.
+    // Ignore the environment's credentials: each group of masters installs its own.
     Credentials::none().use_for_process();
     let asked =
         |what: &What| args.what.is_empty() || args.what.iter().any(|name| name.includes(*what));
@@ -137,7 +136,7 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     ];
     let mut numbers = Vec::new();
     for what in all.iter().filter(|what| asked(what)) {
-        // A fresh runtime each: whatever one leaves ends with it.
+        // A fresh runtime for each benchmark, so that its leftover tasks end with it.
         let runtime = tokio::runtime::Runtime::new()?;
         let _here = runtime.enter();
         let place = Place {
@@ -165,7 +164,7 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
         };
         match measured {
             Ok(found) => numbers.extend(found),
-            // The others may still be of use.
+            // The other benchmarks may still be useful.
             Err(error) => note(&format!("{what:?} was not measured: {error:#}")),
         }
         runtime.shutdown_background();
@@ -174,25 +173,26 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Where one question is put.
+/// The environment of one benchmark.
 struct Place<'a> {
     allot: &'a Path,
     folder: &'a Path,
     runtime: &'a tokio::runtime::Runtime,
     shrink: usize,
-    /// Masters have certificates, and take nothing in the clear.
+    /// Whether the masters have certificates and reject plaintext.
     is_secured: bool,
     /// With TLS, agents keep a connection to the successor, as real ones do.
     has_standby: bool,
 }
 
-/// Says a number at once, and keeps it for the table.
+/// Prints a number immediately, and returns it for the table.
 fn number(what: &str, measured: String, target: &str, peer: &str) -> Number {
     note(&format!("{what}: {measured}"));
     Number::new(what, measured, target, peer)
 }
 
-/// Masters and fleets hold a file for each connection; processes that we start inherit the limit.
+/// Raises the open file limit, which child processes inherit. Masters and fleets hold a file for
+/// each connection.
 fn allow_files() -> anyhow::Result<()> {
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     if soft >= FILES {

@@ -1,4 +1,4 @@
-//! The page in a real browser: its first picture on a local cluster, and its lists on a large one.
+//! The web UI in a real browser: its first render on a local cluster, and its lists on a large one.
 
 use std::time::Duration;
 
@@ -17,13 +17,14 @@ const AGENTS: usize = 10_000;
 const LOADS: usize = 7;
 const WATCHED: Duration = Duration::from_secs(5);
 
-/// From the start of the navigation until the screen stands, with nothing cached; and the bytes.
+/// The time from the start of navigation until the screen is rendered, with nothing cached, and the
+/// bytes transferred.
 fn first_picture(browser: &mut Browser, url: &str) -> anyhow::Result<(String, f64)> {
     let mut times = Vec::new();
     for _ in 0..LOADS {
         browser.open("about:blank")?;
         browser.call("Network.clearBrowserCache", json!({}))?;
-        // The server's copy grows old, as for the first visitor of the day.
+        // Let the server's cache expire, as for the first visitor of the day.
         std::thread::sleep(Duration::from_millis(1500));
         browser.bytes = 0.0;
         browser.open(url)?;
@@ -38,7 +39,7 @@ fn first_picture(browser: &mut Browser, url: &str) -> anyhow::Result<(String, f6
     Ok((ms(percentile(&mut times, 50)), browser.bytes))
 }
 
-/// The part of one core that a process takes.
+/// The fraction of one core that a process uses.
 fn load(pid: u32) -> anyhow::Result<String> {
     let (before, begun) = (cpu::times(pid)?, clock());
     std::thread::sleep(WATCHED);

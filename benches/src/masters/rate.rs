@@ -1,4 +1,4 @@
-//! Tasks through the leader, and what the live ones cost it.
+//! Task throughput of the leader, and its memory for live tasks.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,9 +14,10 @@ use crate::report::{Number, clock, note};
 
 const AGENTS: usize = 500;
 pub(super) const FRAMEWORKS: usize = 4;
-/// Until connections, queues and the allocator are in their stride.
+/// The time for connections, queues and the allocator to reach a steady state.
 const WARM_UP: Duration = Duration::from_secs(3);
-/// A million tasks: frameworks, and tasks of each. A master lets each have a few more.
+/// A million tasks: the number of frameworks, and the tasks of each. A master's limit per framework
+/// is slightly higher.
 const HOLDERS: usize = 20;
 const HELD_EACH: u64 = 50_000;
 
@@ -34,7 +35,7 @@ pub(super) fn measure_rate(place: &Place<'_>, seconds: u64) -> anyhow::Result<Ve
     ])
 }
 
-/// Tasks a second, and the seconds of the leader's CPU for each.
+/// Tasks per second, and the leader's CPU seconds per task.
 pub(super) fn rate(place: &Place<'_>, seconds: u64) -> anyhow::Result<(f64, f64)> {
     let trio = Trio::start(place)?;
     let (fleet, plan) = load(place, &trio)?;

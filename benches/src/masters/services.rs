@@ -1,5 +1,5 @@
-//! The services framework at size: a real process over three real masters and simulated agents,
-//! asked over HTTP as its clients do.
+//! The services framework at scale: a real process on three real masters and simulated agents,
+//! queried over HTTP as by its clients.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -20,7 +20,7 @@ use crate::app::http;
 use crate::cluster::Role;
 use crate::report::{Number, clock, ms, percentile, table};
 
-/// As many as Marathon's own numbers were taken with.
+/// The number of agents in Marathon's own measurements.
 const AGENTS: usize = 189;
 const AGENT: &str = "cpus:64;mem:262144;disk:100000;ports:[31000-32000]";
 const PATIENCE: Duration = Duration::from_secs(300);
@@ -36,7 +36,7 @@ pub(crate) struct Args {
     shrink: usize,
 }
 
-/// Measures.
+/// Runs the benchmark.
 pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     allow_files()?;
     Credentials::none().use_for_process();
@@ -112,10 +112,10 @@ impl Services {
         self.ask(request.method().as_str(), request.target(), body)
     }
 
-    /// Waits until every deployment is over: all their instances run.
+    /// Waits until every deployment has finished, so that all instances run.
     fn settled(&self, pause: Duration) -> anyhow::Result<()> {
         let begun = clock();
-        // While masters elect another leader the answer is 503; that time counts.
+        // During a master election the response is 503. That time is counted.
         while http(&self.0, "GET", "/v2/deployments", None)? != (200, json!([])) {
             ensure!(begun.elapsed() < PATIENCE, "deployments do not finish");
             std::thread::sleep(pause);
@@ -123,7 +123,7 @@ impl Services {
         Ok(())
     }
 
-    /// Sends a GET and reads the head of its answer.
+    /// Sends a GET and reads the head of its response.
     async fn open(&self, path: &str) -> anyhow::Result<BufReader<TcpStream>> {
         let mut stream = BufReader::new(TcpStream::connect(&self.0).await?);
         stream
@@ -148,8 +148,8 @@ async fn line_with(
     bail!("the response has ended")
 }
 
-/// From a POST until the last of `n` listeners, who all take every event, has heard that its task
-/// runs. That holds the launch too, so the event alone takes less.
+/// The time from a POST until the last of `n` listeners, each subscribed to every event, learns
+/// that its task runs. This includes the launch, so the event alone takes less.
 async fn listeners(services: &Services, n: usize) -> anyhow::Result<Vec<Number>> {
     let (heard, mut times) = mpsc::channel::<Instant>(n);
     let mut all = JoinSet::new();

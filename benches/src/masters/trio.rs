@@ -1,4 +1,4 @@
-//! Three masters as processes, on ports and folders that they keep.
+//! Three masters as processes, with stable ports and directories.
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
@@ -26,7 +26,7 @@ pub(super) struct Trio {
     /// Passed to every master.
     flags: Vec<String>,
     running: [Option<Role>; 3],
-    /// What simulated agents show; nothing to masters in the clear.
+    /// The credentials of simulated agents, or `None` for plaintext masters.
     agents: Option<Material>,
     /// Whether simulated agents keep a connection to the successor.
     pub(super) has_standby: bool,
@@ -36,8 +36,8 @@ pub(super) struct Trio {
 const ADMIN: &str = "0/admin.pem";
 
 impl Trio {
-    /// Starts them in a folder of their own, and waits until all three vote. From then on the clients in
-    /// this process show what they need.
+    /// Starts the masters in their own directory, and waits until all three vote. Also installs the
+    /// credentials that clients in this process need.
     pub(super) fn start(place: &Place<'_>) -> anyhow::Result<Self> {
         Self::start_with(place, &[])
     }
@@ -47,7 +47,7 @@ impl Trio {
         let folder = tempfile::Builder::new()
             .prefix("masters-")
             .tempdir_in(place.folder)?;
-        // All three before any is closed: else one port could be given twice.
+        // Bind all three before closing any, or a port could be assigned twice.
         let sockets = [bind()?, bind()?, bind()?];
         let mut ports = [0; 3];
         for (port, socket) in ports.iter_mut().zip(&sockets) {
@@ -99,13 +99,13 @@ impl Trio {
         Ok(())
     }
 
-    /// For one machine: what it remembers of its connections is its own.
+    /// Credentials for one machine, with their own cache of TLS sessions.
     pub(super) fn agent(&self) -> Credentials {
         let made = self.agents.clone().map(Credentials::new);
         made.and_then(Result::ok).unwrap_or_default()
     }
 
-    /// What `allot token add OF` prints.
+    /// The output of `allot token add OF`.
     pub(super) fn token(&self, of: &[&str]) -> anyhow::Result<String> {
         let made = self.ask(&[&["token", "add"], of].concat())?;
         Ok(made.trim().to_owned())
@@ -128,7 +128,7 @@ impl Trio {
         self.ports.map(|port| format!("127.0.0.1:{port}")).into()
     }
 
-    /// What `allot ARGS` prints.
+    /// The output of `allot ARGS`.
     pub(super) fn ask(&self, args: &[&str]) -> anyhow::Result<String> {
         let mut command = Command::new(&self.allot);
         let running = self.addresses().into_iter().zip(&self.running);
@@ -151,7 +151,7 @@ impl Trio {
         })
     }
 
-    /// Which one leads.
+    /// The index of the leader.
     pub(super) fn leader(&self) -> anyhow::Result<usize> {
         until("a leader is elected", || {
             let listed = self.ask(&["master", "list", "--output=json"]).ok()?;
@@ -163,25 +163,25 @@ impl Trio {
         })
     }
 
-    /// The leader's process.
+    /// The leader's process ID.
     pub(super) fn leader_pid(&self) -> anyhow::Result<u32> {
         let leader = self.running.get(self.leader()?).and_then(Option::as_ref);
         Ok(leader.context("the leader runs")?.pid())
     }
 
-    /// What each running one has used of the CPU so far, by its process.
+    /// The CPU time of each running master so far, by process ID.
     pub(super) fn cpu(&self) -> anyhow::Result<BTreeMap<u32, Duration>> {
         let pids = self.running.iter().flatten().map(Role::pid);
         pids.map(|pid| Ok((pid, cpu::times(pid)?.own))).collect()
     }
 
-    /// SIGKILL for one of them.
+    /// Sends SIGKILL to one master.
     pub(super) fn kill(&mut self, i: usize) -> anyhow::Result<()> {
         let role = self.running.get_mut(i).and_then(Option::take);
         role.context("a master that runs")?.kill_9()
     }
 
-    /// Starts it again.
+    /// Restarts one master.
     pub(super) fn restart(&mut self, i: usize) -> anyhow::Result<()> {
         self.begin(i, &[])
     }
@@ -191,7 +191,7 @@ fn bind() -> anyhow::Result<TcpListener> {
     Ok(TcpListener::bind("127.0.0.1:0")?)
 }
 
-/// Waits until `look` finds something.
+/// Polls until the closure returns a value.
 pub(super) fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> anyhow::Result<T> {
     let begun = clock();
     loop {

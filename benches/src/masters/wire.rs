@@ -1,8 +1,8 @@
-//! gRPC as it is on the wire: HTTP/2 by `h2`, and frames of messages.
+//! A minimal gRPC client: HTTP/2 through `h2`, and message framing.
 //!
-//! A real agent's client library works on a machine of its own. Here thousands of agents, and the
-//! clients of the store, share the machine with the masters that are measured, so theirs has no
-//! queues and tasks between them and their connection.
+//! A real agent's client library runs on its own machine. Here thousands of agents, and the clients
+//! of the store, share the machine with the measured masters, so this client has no queues or tasks
+//! between a caller and its connection.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use http::{HeaderValue, Method, Request, Uri, header};
 use prost::Message;
 use rustls::HandshakeKind;
 
-/// As tonic's client has them.
+/// The same settings as tonic's client.
 const STREAM_WINDOW: u32 = 2 << 20;
 const CONNECTION_WINDOW: u32 = 5 << 20;
 const HEADERS_LEN_MAX: u32 = 16 << 10;
@@ -27,10 +27,10 @@ const GET_LEADER: &str = "/allot.v1.Masters/GetLeader";
 const CONNECT: &str = "/allot.v1.Agent/Connect";
 const COMMIT: &str = "/allot.v1.Store/Commit";
 
-/// The prefix of a message: not compressed, and its length.
+/// The length of a message's prefix: the compression flag and the length.
 const PREFIX_LEN: usize = 5;
 
-/// Where a message of `len` bytes is to follow.
+/// A buffer with the prefix for a message of `len` bytes.
 pub(super) fn frame(len: usize) -> BytesMut {
     let mut frame = BytesMut::with_capacity(PREFIX_LEN + len);
     frame.put_u8(0);
@@ -57,7 +57,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Connects to a master at `host:port`, and shows it this.
+    /// Connects to a master at `host:port` with these credentials.
     pub(super) async fn open(shown: &Credentials, address: &str) -> Option<Self> {
         let authority: Authority = address.parse().ok()?;
         let port = authority.port_u16()?;
@@ -76,7 +76,7 @@ impl Connection {
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_header_list_size(HEADERS_LEN_MAX);
         let (requests, connection) = client.handshake(socket).await.ok()?;
-        // Ends with the last stream and clone, or when the master closes it.
+        // The task ends with the last stream and clone, or when the master closes the connection.
         tokio::spawn(connection);
         Some(Self {
             requests,
@@ -85,7 +85,7 @@ impl Connection {
         })
     }
 
-    /// `more` are headers beside those that every request has.
+    /// Starts a call. `more` holds headers in addition to the standard ones.
     async fn call(
         &self,
         path: &'static str,
@@ -113,7 +113,7 @@ impl Connection {
         Some((answer, body))
     }
 
-    /// One question and its answer; `None` when it is refused or the connection breaks.
+    /// Makes a unary call. Returns `None` if it is rejected or the connection breaks.
     async fn ask<M: Message + Default>(
         &self,
         path: &'static str,
@@ -125,7 +125,7 @@ impl Connection {
         heard.ends_well().await.then_some(answer)
     }
 
-    /// Asks who leads.
+    /// Looks up the leader.
     pub(super) async fn get_leader(
         &self,
         request: &allot::GetLeaderRequest,
@@ -133,14 +133,14 @@ impl Connection {
         self.ask(GET_LEADER, request).await
     }
 
-    /// Commits to the store; the version that was written.
+    /// Commits to the store, and returns the version that was written.
     pub(super) async fn commit(&self, request: &allot::StoreCommitRequest) -> Option<u64> {
         let written: allot::StoreCommitResponse = self.ask(COMMIT, request).await?;
         Some(written.version)
     }
 
-    /// Opens an agent's stream with its registration; `lost` is the leader that it lost and its
-    /// cluster, if this master is to be the next. The answer comes when it leads.
+    /// Opens an agent's stream with its registration. `lost` is the lost leader and its cluster, if
+    /// this master is the designated successor. The master responds once it leads.
     pub(super) async fn connect(
         &self,
         registration: Bytes,
@@ -151,7 +151,7 @@ impl Connection {
         let (answer, out) = self.call(CONNECT, more, registration, false).await?;
         let answer = answer.await.ok()?;
         let text = |name| answer.headers().get(name)?.to_str().ok();
-        // A refusal is an answer without messages, which ends the session at once.
+        // A rejection is a response without messages, which ends the session at once.
         let elected = text(LEADER).map(|url: &str| Next::Elected(url.to_owned()));
         let successor =
             text(HEIR).map(|successor: &str| Next::Successor(format!("http://{successor}")));
@@ -168,9 +168,9 @@ impl Connection {
 /// The `http://host:port` of the master that leads next.
 #[derive(Debug)]
 pub(super) enum Next {
-    /// Its turn comes when this leader is lost.
+    /// The designated successor, which takes over when this leader is lost.
     Successor(String),
-    /// It was elected, and not the master that was asked.
+    /// A master that was elected instead of the one that was contacted.
     Elected(String),
 }
 
@@ -179,17 +179,17 @@ pub(super) enum Next {
 pub(super) struct Session {
     pub(super) out: SendStream<Bytes>,
     pub(super) heard: Heard,
-    /// Where to go when it ends.
+    /// The master to connect to when the stream ends.
     pub(super) next: Option<Next>,
-    /// Over what time agents return then.
+    /// The period over which agents then spread their reconnections.
     pub(super) spread: Duration,
 }
 
-/// What a master says on one stream.
+/// The messages that a master sends on one stream.
 #[derive(Debug)]
 pub(super) struct Heard {
     body: RecvStream,
-    /// The beginning of a message that is not all there.
+    /// The buffered start of an incomplete message.
     begun: BytesMut,
 }
 
@@ -199,7 +199,7 @@ impl Heard {
         Self { body, begun }
     }
 
-    /// The next message; `None` when the stream has ended or makes no sense.
+    /// The next message, or `None` if the stream has ended or is malformed.
     pub(super) async fn next<M: Message + Default>(&mut self) -> Option<M> {
         loop {
             if let Some(message) = whole(&mut self.begun) {
@@ -211,7 +211,7 @@ impl Heard {
         }
     }
 
-    /// Hears the rest, which says whether all went well.
+    /// Drains the stream, and returns whether the call succeeded.
     async fn ends_well(mut self) -> bool {
         while let Some(Ok(_)) = self.body.data().await {}
         let trailers = self.body.trailers().await.ok().flatten();
@@ -219,7 +219,7 @@ impl Heard {
     }
 }
 
-/// Takes the first message, if it is all there.
+/// Takes the first message, if it is complete.
 fn whole(bytes: &mut BytesMut) -> Option<BytesMut> {
     let len = u32::from_be_bytes(*bytes.get(1..PREFIX_LEN)?.first_chunk()?);
     let end = PREFIX_LEN.checked_add(usize::try_from(len).ok()?)?;

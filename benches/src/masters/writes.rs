@@ -1,5 +1,5 @@
-//! Registry writes: 64 small values are being committed at any time, by as many clients with a
-//! connection each, and by one framework over a single connection of the SDK.
+//! Registry writes with 64 small commits in flight: from as many clients with a connection each,
+//! and from one framework over a single SDK connection.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ pub(super) fn measure(place: &Place<'_>, seconds: u64) -> anyhow::Result<Vec<Num
     })
 }
 
-/// Writes a second of clients with a connection each.
+/// The writes per second of clients with a connection each.
 pub(super) fn rate(place: &Place<'_>, seconds: u64) -> anyhow::Result<f64> {
     let trio = Trio::start(place)?;
     let masters = trio.addresses();
@@ -91,7 +91,7 @@ async fn one(masters: &[String], span: Duration) -> anyhow::Result<Measured> {
     measured(write, span).await
 }
 
-/// Each of these writes again and again.
+/// Runs each writer in a loop, and measures the writes.
 async fn measured<F>(
     writers: impl Iterator<Item = impl Fn() -> F + Send + 'static>,
     span: Duration,

@@ -19,7 +19,7 @@ const PATIENCE: Duration = Duration::from_secs(300);
 #[derive(Debug)]
 pub(super) struct HyperQueue {
     python: PathBuf,
-    /// With its version.
+    /// The name, with the version.
     pub(super) name: String,
 }
 

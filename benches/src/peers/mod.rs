@@ -56,7 +56,7 @@ enum Comparison {
     Instances,
 }
 
-/// Measures; needs root.
+/// Runs the benchmark. Requires root.
 pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     let loopback = Loopback::enter()?;
     // Both are looked up first, so that a missing one is reported at once.

@@ -33,7 +33,7 @@ pub(super) struct Nomad {
     binary: PathBuf,
     /// Holds the data of all agents until the end.
     directory: tempfile::TempDir,
-    /// With its version.
+    /// The name, with the version.
     pub(super) name: String,
 }
 

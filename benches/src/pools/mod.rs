@@ -20,7 +20,7 @@ pub(crate) enum Mode {
     Soak(soak::Args),
 }
 
-/// Measures.
+/// Runs the benchmark.
 pub(crate) fn measure(allot: &Path, mode: &Mode) -> anyhow::Result<()> {
     match mode {
         Mode::Latency(args) => latency::measure(allot, args),

@@ -53,11 +53,11 @@ struct Soak<'a> {
     random: fastrand::Rng,
     next_agent_kill: Instant,
     next_controller_kill: Instant,
-    /// By SIGKILL and by SIGTERM.
+    /// The numbers of kills by SIGKILL and by SIGTERM.
     n_agent_kills: [usize; 2],
     n_controller_kills: usize,
     n_repeated: usize,
-    /// In bytes, in the order of [`Cluster::pids`].
+    /// The peak memory in bytes, in the order of [`Cluster::pids`].
     peaks: [u64; 3],
 }
 

@@ -1,8 +1,9 @@
-//! What matching costs: the queue's own core, with agents and a master that are simulated.
+//! The cost of matching, with the queue's real core and simulated agents and master.
 //!
-//! Agents of 20 kinds have 8 cores; there are 120 jobs of 5 to 15 s for each, of 20 users who each want
-//! another kind. Every core that comes free is an offer of its own, and what is declined comes again after
-//! 5 s. Counted is all that the core does with offers, making the tasks included.
+//! There are 20 kinds of agents with 8 cores, and 120 jobs of 5 to 15 s per agent, from 20 users
+//! who each require a different kind. Every freed core is a separate offer, and declined resources
+//! are offered again after 5 s. The measurement covers all of the core's offer handling, including
+//! building the tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -105,7 +106,7 @@ pub(super) fn measure(agents: usize) -> anyhow::Result<Vec<Number>> {
     );
     let mut random = fastrand::Rng::with_seed(SEED);
     let (mut free, mut is_refused) = (vec![8; agents], vec![false; agents]);
-    // When, on which agent, and which task ends; none: its refusal does.
+    // The time, the agent and the task that ends. Without a task, the agent's filter expires.
     let mut events: BTreeSet<(Timestamp, usize, Option<TaskId>)> =
         (0..agents).map(|agent| (began, agent, None)).collect();
     let (mut spent, mut lasted) = (Duration::ZERO, Duration::ZERO);

@@ -1,5 +1,5 @@
-//! The batch queue at size: a million jobs, `condor_q`, short jobs beside `xargs`, a graph; and
-//! [`matching`].
+//! The batch queue at scale: a million jobs, `condor_q`, short jobs compared with `xargs`, a DAG,
+//! and [`matching`].
 
 mod matching;
 
@@ -15,7 +15,7 @@ use crate::jobs::xargs;
 use crate::report::{Number, clock, ms, percentile, table};
 
 const TRUE: &str = "executable = /bin/true\ntransfer_executable = false\nrequest_memory = 16\n";
-/// Each job has arguments and a file of its own, and is choosy.
+/// Each job has its own arguments and output file, and a requirement.
 const OWN: &str = "arguments = --part $(Process)\noutput = out.$(Cluster).$(Process)\nrequirements = Memory > 100\n";
 const PATIENCE: Duration = Duration::from_secs(300);
 
@@ -38,7 +38,7 @@ pub(crate) struct Args {
     percent: u8,
 }
 
-/// Measures.
+/// Runs the benchmark.
 pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     let percent = usize::from(args.percent);
     let all = [
@@ -116,7 +116,7 @@ impl Waiting {
         timed(self.condor("condor_submit -terse job.sub")?)
     }
 
-    /// The most memory that the queue's process has had, in KiB.
+    /// The peak memory of the queue's process, in KiB.
     fn peak_kib(&self) -> anyhow::Result<f64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.batch.pid()))?;
         let mut words = status
@@ -289,7 +289,8 @@ fn short(allot: &Path, layers: usize) -> anyhow::Result<Vec<Number>> {
         "",
     )];
     let times = |a: Duration, b: Duration| format!("{:.2} x", a.div_duration_f64(b));
-    // Kept until all is measured: deleting the sandboxes of one would slow the next down.
+    // Keep the clusters until everything is measured: deleting one's sandboxes would slow the next
+    // down.
     let mut clusters = Vec::new();
     for (isolation, target) in [("none", ">= 1 x"), ("auto", ">= 0.7 x")] {
         let cluster = Cluster::start(allot, "cpus:128;mem:65536;disk:1000000", isolation)?;

@@ -1,4 +1,5 @@
-//! Operator actions and failures. A failure strikes at once, and an operator waits for a calm cluster.
+//! Operator actions and failures. A failure occurs immediately, while an operator waits for the
+//! cluster to converge.
 
 use std::path::Path;
 
@@ -12,7 +13,7 @@ const ACTIONS_PER_SEED: usize = 3;
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Action {
     Reboot(Target),
-    /// For this many seconds.
+    /// Partitions the host for this many seconds.
     Partition(Target, u32),
     /// A component, and the signal that stops it.
     Restart(Target, &'static str, &'static str),
@@ -119,7 +120,7 @@ fn decommission(cluster: &Cluster, name: &str, heir: &str) -> anyhow::Result<()>
         cluster,
         &format!("allot node drain {name} --deadline 2s --wait"),
     )?;
-    // The frameworks hear of the last exits a moment after the master.
+    // The frameworks learn of the last exits a moment after the master.
     cluster.outside.until(&format!(
         "allot volume list --node {name} > volumes
          for id in $(grep persistent volumes | cut -d ' ' -f 1); do allot volume move $id --to {heir}; done"

@@ -90,7 +90,7 @@ impl LoginHost {
         self.root_with(script, &[])
     }
 
-    /// The same with arguments.
+    /// Runs a script as root, with arguments.
     pub fn root_with(&self, script: &str, arguments: &[&str]) -> anyhow::Result<String> {
         let mut command = self.enter();
         command.args([

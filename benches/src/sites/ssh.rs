@@ -35,7 +35,7 @@ pub fn start(host: &LoginHost, address: &str) -> anyhow::Result<()> {
     login.map(drop).with_context(|| host.logs())
 }
 
-/// Stops the server of an address. The processes that it started go on.
+/// Stops the server of an address. The processes that it started keep running.
 pub fn stop(host: &LoginHost, address: &str) -> anyhow::Result<()> {
     host.root(&format!("kill $(cat {address}.pid)")).map(drop)
 }

@@ -1,5 +1,5 @@
-//! Apache Spark on the cluster: how soon executors come and go, and how they work beside those of
-//! Spark's own cluster manager. [`tenants`]: the sharing experiment with all three frameworks.
+//! Apache Spark on the cluster: how quickly executors start and stop, and their throughput compared
+//! with Spark's own cluster manager. [`tenants`]: the sharing experiment with all three frameworks.
 
 mod session;
 pub(crate) mod tenants;
@@ -29,7 +29,7 @@ pub(crate) struct Args {
     records: usize,
 }
 
-/// Measures.
+/// Runs the benchmark.
 pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     table(&pods(allot, args.pods)?);
     if args.records > 0 {
@@ -170,7 +170,7 @@ fn real(allot: &Path, n_records: usize) -> anyhow::Result<Vec<Number>> {
     ])
 }
 
-/// Records a second, once both executors are there and warm.
+/// Records per second, once both executors are running and warm.
 fn throughput(session: &mut Session, n_records: usize) -> anyhow::Result<f64> {
     session.run("sleep", 8)?;
     session.run("shuffle", n_records / 10)?;

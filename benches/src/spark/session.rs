@@ -22,7 +22,7 @@ pub(super) fn wheel() -> anyhow::Result<PathBuf> {
     Ok(output(install)?.trim().into())
 }
 
-/// Looks again after each `pause` until something holds.
+/// Polls at the interval `pause` until the condition holds.
 pub(super) fn until(
     pause: Duration,
     mut holds: impl FnMut() -> anyhow::Result<bool>,
@@ -38,7 +38,7 @@ pub(super) fn until(
     Ok(())
 }
 
-/// `allot local` in a folder of its own.
+/// `allot local` in its own directory.
 pub(super) struct Local {
     process: Role,
     pub(super) folder: tempfile::TempDir,
@@ -120,7 +120,7 @@ impl Local {
         Session::start(submit, self.folder.path(), settings)
     }
 
-    /// Waits until Spark holds nothing.
+    /// Waits until Spark has released all resources.
     pub(super) fn given_back(&self) -> anyhow::Result<()> {
         until(Duration::from_millis(20), || {
             let listed = self.ask("spark", "GET", "/v1/applications", None)?;

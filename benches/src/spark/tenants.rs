@@ -1,8 +1,9 @@
-//! Sharing for real, with three tenants: an app of *services*, jobs of *batch* and a job of Apache
-//! Spark on one cluster of three agents, against three clusters of one.
+//! Sharing with real processes and three tenants: an app of *services*, jobs of *batch* and a job
+//! of Apache Spark on one cluster of three agents, compared with three clusters of one.
 //!
-//! Each has a peak beyond its third, one after the other. Tasks sleep: what is measured is how the
-//! declared cores are shared. Executors are real JVMs, and pay for their start.
+//! The tenants peak one after another, each beyond its third. Tasks sleep, so the benchmark
+//! measures how the declared cores are shared. Executors are real JVMs, and their startup time
+//! counts.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,14 +18,15 @@ use crate::svg;
 
 const TENANTS: [&str; 3] = ["services", "batch", "spark"];
 const AGENT_CPUS: usize = 2;
-/// The service has one instance, and so many for the first seconds.
+/// The service normally has one instance. This is its peak instance count, and the initial seconds
+/// for which it lasts.
 const PEAK: (u32, f64) = (4, 8.0);
-/// At which second batch jobs come, and which.
+/// The second at which the batch jobs arrive, and their submit file.
 const BATCH: (f64, &str) = (
     6.0,
     "executable = /bin/sleep\ntransfer_executable = false\narguments = 2\nrequest_memory = 64\nqueue 24\n",
 );
-/// At which second Spark's job comes, and its tasks of a second each.
+/// The second at which Spark's job arrives, and its number of one-second tasks.
 const SPARK: (u64, usize) = (12, 60);
 
 /// Arguments.
@@ -36,13 +38,13 @@ pub(crate) struct Args {
 }
 
 struct Outcome {
-    /// By tenant, from when to when a core was held.
+    /// For each tenant, the intervals in which it held a core.
     held: [Vec<(f64, f64)>; 3],
     spark_seconds: f64,
     end: f64,
 }
 
-/// Measures.
+/// Runs the benchmark.
 pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     let wheel = wheel()?;
     let shared = play([&Local::start(allot, 3, AGENT_CPUS)?; 3], &wheel)?;
@@ -75,7 +77,7 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Plays the load of each tenant on its cluster.
+/// Runs the load of each tenant on its cluster.
 fn play(clusters: [&Local; 3], wheel: &Path) -> anyhow::Result<Outcome> {
     let [services, batch, spark] = clusters;
     // A notebook that is open, and has no executor yet.

@@ -55,7 +55,7 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
         object: args.object,
         denied: Some(args.denied),
     };
-    // Without a quorum the logs of the remaining masters are still there.
+    // Without a quorum, the logs of the remaining masters can still be read.
     let masters = match allotment_operator::master::masters(ctx).await {
         Ok(members) => members.into_iter().map(|member| member.address).collect(),
         Err(_) => ctx.masters.clone(),

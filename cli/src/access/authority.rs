@@ -1,4 +1,4 @@
-//! `allot ca`: the authority that signs the cluster's certificates.
+//! `allot ca`: the certificate authority that signs the cluster's certificates.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

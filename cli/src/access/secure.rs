@@ -1,4 +1,4 @@
-//! `allot secure`: from a cluster in the clear to one that asks who comes.
+//! `allot secure`: migrates a plaintext cluster to one that requires TLS and authentication.
 
 use std::process::ExitCode;
 

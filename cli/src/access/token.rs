@@ -1,4 +1,4 @@
-//! `allot token`: with which machines, programs and people join.
+//! `allot token`: the join tokens for machines, service accounts and users.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -67,7 +67,7 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
             uses,
         } => {
             if kind == Kind::Program && rights.is_empty() {
-                // A framework sees the cluster, and runs what its users give it.
+                // By default a framework can view the cluster and run its users' workloads.
                 rights = allotment_proto::pools::service_permissions(
                     name.as_deref().unwrap_or_default(),
                 )

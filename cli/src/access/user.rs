@@ -1,4 +1,4 @@
-//! `allot user`: people and programs, and what they may do.
+//! `allot user`: users and service accounts, and their permissions.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -1,4 +1,4 @@
-//! The services framework's REST API, as far as `allot app` needs it.
+//! A client for the parts of the services framework's REST API that `allot app` needs.
 
 use std::time::Duration;
 
@@ -16,12 +16,12 @@ use crate::http::{self, Reply};
 use crate::output;
 use crate::rpc::Peer;
 
-/// The services framework's REST API.
+/// A client of the services framework's REST API.
 pub(super) struct Api {
     pub(super) url: String,
 }
 
-/// How often a deployment is looked at while it is waited for.
+/// The poll interval while waiting for a deployment.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 impl Api {
@@ -100,8 +100,8 @@ impl Api {
         )
     }
 
-    /// Returns when this deployment is over; tells meanwhile what its tasks wait for. Fails when
-    /// it is rolled back or replaced, or when `check` fails.
+    /// Waits until this deployment has finished, printing what its tasks are waiting for. Fails if
+    /// it is rolled back or replaced, or if `check` fails.
     pub(super) async fn wait_with(
         &self,
         deployment: &str,
@@ -145,8 +145,8 @@ fn affected(deployment: &Value) -> Vec<Value> {
     lists.into_iter().flatten().flatten().cloned().collect()
 }
 
-/// Refusals that read better at a terminal than in Marathon's words: a lock, with the command that
-/// overrides it, and several problems, one a line.
+/// Rewrites Marathon's errors for a terminal: a lock gets the command that overrides it, and
+/// multiple problems are printed one per line.
 fn refusal(reply: &Reply) -> Option<String> {
     let body: Value = serde_json::from_slice(&reply.body).ok()?;
     if reply.status == StatusCode::CONFLICT {
@@ -180,7 +180,7 @@ fn refusal(reply: &Reply) -> Option<String> {
     Some(said)
 }
 
-/// A command line as it may be typed again.
+/// Formats a command line so that it can be pasted into a shell.
 fn typed(mut args: impl Iterator<Item = String>) -> String {
     let program = args.next().unwrap_or_default();
     let program = program.rsplit('/').next().unwrap_or_default().to_owned();
@@ -212,7 +212,7 @@ pub(super) const fn force_query(force: bool) -> &'static str {
     if force { "?force=true" } else { "" }
 }
 
-/// The target of a request about a group.
+/// The request path for a group.
 pub(super) fn group_path(group: &str, force: bool) -> anyhow::Result<String> {
     Ok(format!(
         "/v2/groups/{}{}",

@@ -1,4 +1,4 @@
-//! What a change would do, for people: `allot app diff` and `--dry-run`.
+//! Human-readable previews of a change: `allot app diff` and `--dry-run`.
 
 use allotment_operator::apps::AppsRequest;
 use hyper::Method;
@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::exit::Failure;
 use crate::output::{self, Format};
 
-/// Asks what a file would change, and tells.
+/// Sends a definition as a dry run and prints what would change.
 pub(super) async fn diff(ctx: &Context, api: &Api, body: Value) -> anyhow::Result<()> {
     let target = if body.is_array() {
         AppsRequest::put_all().dry_run().target().to_owned()
@@ -32,7 +32,7 @@ pub(super) async fn diff(ctx: &Context, api: &Api, body: Value) -> anyhow::Resul
     tell(ctx, &reply.json()?)
 }
 
-/// Prints the answer to a change that was only asked about.
+/// Prints the response to a dry run.
 pub(super) fn tell(ctx: &Context, answer: &Value) -> anyhow::Result<()> {
     if ctx.output != Format::Table {
         return output::one(ctx.output, answer, &[]);
@@ -89,7 +89,7 @@ fn lines(change: &Value) -> Vec<String> {
     lines
 }
 
-/// Longer values are told by those of their parts that differ.
+/// For longer values, only the parts that differ are shown.
 const VALUE_LEN_MAX: usize = 60;
 
 fn differences(path: &str, from: &Value, to: &Value, lines: &mut Vec<String>) {

@@ -67,7 +67,7 @@ pub(super) async fn apply(
             let target = format!("/v2/groups?force={}", change.force);
             (Method::POST, target, group, "added")
         }
-        // A PUT of the group would delete the apps that the file lacks, with their data.
+        // A PUT of the group would delete the apps that are not in the file, with their data.
         Some(present) => {
             let apps = updates(&id, &group, &present);
             let request = AppsRequest::put_all().replace().force(change.force);
@@ -90,7 +90,8 @@ pub(super) async fn apply(
     done(ctx, api, &what, &reply, change.wait).await
 }
 
-/// The group's apps with absolute ids. Notes the `present` apps that the file lacks.
+/// The group's apps with absolute ids. Prints a note for each `present` app that is not in the
+/// file.
 fn updates(id: &str, group: &Value, present: &Value) -> Value {
     let mut apps = group["apps"].as_array().cloned().unwrap_or_default();
     for app in &mut apps {

@@ -1,4 +1,4 @@
-//! What the tasks of an app write, from the agents' sandboxes.
+//! The output of an app's tasks, read from the agents' sandboxes.
 
 use std::process::ExitCode;
 
@@ -15,8 +15,8 @@ use crate::context::Context;
 use crate::exit::Failure;
 use crate::output;
 
-/// Prints what every live task of an app wrote; with several, each line begins with its task. When
-/// none runs, what the last one wrote tells why.
+/// Prints the output of every live task of an app, with a task prefix on each line if there are
+/// several. If none is running, prints the output of the last one, which usually shows why.
 pub(super) async fn logs(
     ctx: &Context,
     api: &Api,
@@ -29,7 +29,7 @@ pub(super) async fn logs(
     let tasks = tasks.into_iter().flatten();
     let runs = |task: &Value| match task["state"].as_str() {
         Some("TASK_RUNNING") => true,
-        // It runs, but is not ready yet or is withdrawn.
+        // It is running, but is not ready yet or is being withdrawn.
         Some("TASK_STARTING" | "TASK_KILLING") => task["startedAt"].is_string(),
         _ => false,
     };
@@ -82,7 +82,7 @@ pub(super) async fn logs(
     Ok(ExitCode::SUCCESS)
 }
 
-/// The task of an app that ended last, as far as the master remembers.
+/// The most recently ended task of an app that the master still knows.
 async fn last_ended(ctx: &Context, app: &str) -> anyhow::Result<Option<TaskView>> {
     let instances = format!("{}.instance-", app.trim_matches('/').replace('/', "_"));
     let mut tasks = task::list(ctx, None, true).await?;
@@ -98,7 +98,7 @@ async fn last_ended(ctx: &Context, app: &str) -> anyhow::Result<Option<TaskView>
             )
     });
     tasks.sort_by(|a, b| b.since.total_cmp(&a.since));
-    // Of a pod the container that failed, and not one that it took along.
+    // For a pod, prefer the container that failed over those that were killed with it.
     let launch = |task: &TaskView| InstanceId::of_task(&task.id);
     let last = tasks.first();
     let failed = tasks
@@ -138,8 +138,8 @@ async fn print(
     Ok(())
 }
 
-/// Takes the complete lines out of `rest`, each behind `prefix`. A line that never ends is cut
-/// at a megabyte, so that memory stays bounded.
+/// Removes the complete lines from `rest` and returns them, each with `prefix`. A line is split
+/// after a megabyte, so that memory stays bounded.
 fn whole_lines(prefix: &str, rest: &mut Vec<u8>) -> Vec<u8> {
     if rest.len() > 1024 * 1024 {
         rest.push(b'\n');

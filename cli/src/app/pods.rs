@@ -1,4 +1,4 @@
-//! Pods among apps: every `allot app` command takes either, and lists show both.
+//! Pod support: every `allot app` command accepts an app or a pod, and lists show both.
 
 use hyper::Method;
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ pub(super) fn is_pod(body: &Value) -> bool {
         .is_some_and(|all| !all.is_empty())
 }
 
-/// Where a pod is asked about.
+/// The request path for a pod.
 pub(super) fn pod_path(pod: &str, suffix: &str, force: bool) -> anyhow::Result<String> {
     Ok(format!(
         "/v2/pods/{}{suffix}{}",
@@ -25,8 +25,8 @@ pub(super) fn pod_path(pod: &str, suffix: &str, force: bool) -> anyhow::Result<S
 }
 
 impl Api {
-    /// What is at `target`, unless nothing is. Who may not look is refused by the request that follows,
-    /// which names the right that he needs.
+    /// Gets `target`, or `None` if it does not exist. A caller without permission also gets `None`,
+    /// and the request that follows reports the missing permission.
     pub(super) async fn find(&self, target: &str) -> anyhow::Result<Option<Value>> {
         match self.get(target).await {
             Err(error)
@@ -41,12 +41,12 @@ impl Api {
         }
     }
 
-    /// The definition of the pod of this id, if there is one.
+    /// The definition of the pod with this id, if there is one.
     pub(super) async fn pod(&self, id: &str) -> anyhow::Result<Option<Value>> {
         self.find(&pod_path(id, "", false)?).await
     }
 
-    /// All pods, or the one of this id, as rows among those of apps.
+    /// All pods, or the one with this id, converted to app rows.
     pub(super) async fn pods(&self, id: Option<&str>) -> anyhow::Result<Vec<App>> {
         let target = match id {
             Some(id) => pod_path(id, "::status", false)?,
@@ -77,7 +77,8 @@ fn each<'a>(value: &'a Value, key: &str) -> std::slice::Iter<'a, Value> {
     value[key].as_array().map_or(&[][..], Vec::as_slice).iter()
 }
 
-/// A pod's status in the words of apps: its instances are counted, its containers are the tasks.
+/// Converts a pod's status to an app's: its instances are counted, and its containers become the
+/// tasks.
 fn as_app(status: &Value, deployments: &[Value]) -> Value {
     let spec = &status["spec"];
     let count = |word: &str| {

@@ -1,4 +1,4 @@
-//! The versions of an app, and the way back to one.
+//! Lists the versions of an app, and rolls back to one.
 
 use allotment_operator::apps::AppsRequest;
 use serde::{Deserialize, Serialize};

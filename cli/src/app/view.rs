@@ -1,4 +1,4 @@
-//! Apps as people see them: a row of the list, and everything about one.
+//! The display of apps: a row of the list, and the details of one app.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -31,7 +31,7 @@ pub(super) struct App {
 }
 
 impl App {
-    /// What it runs; where the image has a program of its own, the image.
+    /// The app's command line. If it has no `cmd`, this is its image followed by its arguments.
     pub(super) fn command(&self) -> String {
         if let Some(line) = &self.cmd {
             return line.clone();
@@ -94,7 +94,7 @@ impl Row for App {
     }
 }
 
-/// What starting tasks wait for, of results of readiness checks.
+/// The conditions that starting tasks wait for, from the results of readiness checks.
 pub(super) fn waits(results: &Value) -> impl Iterator<Item = String> {
     let results = results.as_array().into_iter().flatten();
     results.filter_map(|result| {
@@ -104,7 +104,7 @@ pub(super) fn waits(results: &Value) -> impl Iterator<Item = String> {
     })
 }
 
-/// Where an automatic rollback went, and why.
+/// The version that an automatic rollback restored, and why.
 pub(super) fn rollback_text(rollback: &Value) -> String {
     let text = |key: &str| rollback[key].as_str().unwrap_or_default();
     format!("to version {}: {}", text("restoredVersion"), text("reason"))

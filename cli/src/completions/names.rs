@@ -1,7 +1,7 @@
-//! The names of what is in the cluster, for a shell that completes a line.
+//! The names of cluster objects, for shell completion.
 //!
-//! It asks the masters, or the framework that knows, and is silent when nobody answers soon: the
-//! person waits with a finger on TAB.
+//! They come from the masters or the responsible framework. Without a quick response nothing is
+//! printed, because the user is waiting.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -21,10 +21,10 @@ use crate::context::Context;
 use crate::output;
 use crate::rpc::{self, Peer};
 
-/// All there is to wait, connections included.
+/// The total timeout, including connecting.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What may stand at a place of the line.
+/// The kind of object expected at a position in the command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Node,
@@ -38,14 +38,14 @@ pub(super) enum Kind {
     Any,
 }
 
-/// What can be typed for one thing.
+/// The ways to refer to one object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Name {
-    /// Always right.
+    /// The id, which is always unambiguous.
     id: String,
-    /// Shorter, and right when only one has it.
+    /// A shorter name, usable only if it is unique.
     name: Option<String>,
-    /// What a person knows it by.
+    /// A description for the user.
     about: String,
 }
 
@@ -59,7 +59,7 @@ impl Name {
     }
 }
 
-/// What `begun` can become.
+/// The completions of the prefix `begun`.
 pub(super) fn complete(kind: Kind, begun: &OsStr) -> Vec<CompletionCandidate> {
     let Some(begun) = begun.to_str() else {
         return Vec::new();
@@ -83,7 +83,7 @@ pub(super) fn complete(kind: Kind, begun: &OsStr) -> Vec<CompletionCandidate> {
         .collect()
 }
 
-/// The cluster that the line is about: its own flags count as much as the environment.
+/// The cluster that the command line refers to, by its flags or by the environment.
 fn context(line: impl Iterator<Item = String>) -> Option<Context> {
     let line: Vec<String> = line.skip_while(|word| word != "--").collect();
     let mut words = vec!["allot".to_owned()];
@@ -95,7 +95,7 @@ fn context(line: impl Iterator<Item = String>) -> Option<Context> {
     Context::of_person(cli.connection).ok()
 }
 
-/// The value of a flag. Bash takes a line apart at `=` and `:` too.
+/// The value of a flag. Bash also splits a line at `=` and `:`.
 fn value(line: &[String], flag: &str) -> Option<String> {
     let at = line.iter().position(|word| word.starts_with(flag))?;
     let mut words = line[at + 1..].iter().peekable();
@@ -177,7 +177,7 @@ async fn frameworks(ctx: &Context) -> anyhow::Result<Vec<Name>> {
 
 async fn tasks(ctx: &Context, begun: &str) -> anyhow::Result<Vec<Name>> {
     let request = ListTasksRequest {
-        // All of them: the master refuses a beginning that several have. Those that ended have logs
+        // List all tasks, because the master rejects an ambiguous prefix. Ended tasks have logs
         // too, but there may be very many.
         ended: !begun.is_empty(),
         ..Default::default()
@@ -202,7 +202,7 @@ async fn roles(ctx: &Context) -> anyhow::Result<Vec<Name>> {
     Ok(roles.map(|role| Name::new(role.name, "role")).collect())
 }
 
-/// Apps, without the slash where the person leaves it out.
+/// App ids, without the leading slash if the user omits it.
 async fn apps(ctx: &Context, begun: &str) -> anyhow::Result<Vec<Name>> {
     let reply = apps::send(&ctx.services_url().await?, &AppsRequest::list(), None).await?;
     let listed: serde_json::Value = reply.json()?;
@@ -244,7 +244,8 @@ async fn jobs(ctx: &Context, begun: &str) -> anyhow::Result<Vec<Name>> {
         .collect())
 }
 
-/// What to type for each: its name where that is enough, else its id, or whichever was begun.
+/// The completion for each object: its name if that is unique and matches the prefix, else its id
+/// if that matches.
 fn candidates(things: &[Name], begun: &str) -> Vec<(String, String)> {
     let mut count: BTreeMap<&str, usize> = BTreeMap::new();
     for name in things.iter().filter_map(|thing| thing.name.as_deref()) {
@@ -257,7 +258,7 @@ fn candidates(things: &[Name], begun: &str) -> Vec<(String, String)> {
         let text = name.or_else(by_id)?;
         Some((text.to_owned(), output::readable(&thing.about)))
     });
-    // The shell takes the text as it stands, and would read something else out of the rest.
+    // The shell inserts the text unescaped, and would interpret other characters.
     let plain = |c: char| c.is_alphanumeric() || "/-_.:@,+=%".contains(c);
     let mut shown: Vec<_> = shown.filter(|(text, _)| text.chars().all(plain)).collect();
     shown.sort();
@@ -279,7 +280,7 @@ mod tests {
         assert_eq!(master("allot node show"), None);
         assert_eq!(master("allot --master=a:1 node").as_deref(), Some("a:1"));
         assert_eq!(master("allot --master a:1 node").as_deref(), Some("a:1"));
-        // As bash hands them over.
+        // The words as bash passes them.
         assert_eq!(
             master("allot --master = http : //a : 1 node").as_deref(),
             Some("http://a:1")

@@ -311,7 +311,7 @@ fn size(text: &str) -> Result<u64, String> {
         .ok_or_else(|| "use a number of bytes, or a size such as 512MB or 20GB".to_owned())
 }
 
-/// A part of a whole: `0.1` or `10%`.
+/// A fraction: `0.1` or `10%`.
 fn part(text: &str) -> Result<f64, String> {
     let (number, whole) = match text.trim().strip_suffix('%') {
         Some(number) => (number, 100.0),
@@ -342,7 +342,7 @@ fn tell_isolators(agent: &Running) {
     }
 }
 
-/// Runs the role.
+/// Runs the agent.
 pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
     let lifecycle = args.ephemeral.lifecycle();
     let attributes = args

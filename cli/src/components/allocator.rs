@@ -1,7 +1,7 @@
-//! `--allocator` and its settings: which allocation module decides, and how.
+//! `--allocator` and its settings: selects and configures the allocator module.
 //!
-//! Every setting can stand in `--allocator-config`; those that Mesos' master has flags for have
-//! the same flags here. Each may be given once.
+//! Every setting can be given in `--allocator-config`; those that Mesos' master has flags for have
+//! the same flags here. Each may be given only once.
 
 use std::path::Path;
 
@@ -50,7 +50,7 @@ impl Default for Choice {
 }
 
 impl Flags {
-    /// Reads the flags, and where the master stands, and checks that there is such a module.
+    /// Reads the flags and the master's fault domain, and checks that the module exists.
     pub(crate) fn choice_in(self, domain: Option<&FaultDomain>) -> anyhow::Result<Choice> {
         let mut config = self.allocator_config.as_deref().map(read).transpose()?;
         if let Some(text) = &self.min_allocatable_resources {
@@ -80,7 +80,7 @@ impl Flags {
     }
 }
 
-/// Adds what a flag says to the settings.
+/// Adds a flag's value to the settings.
 fn add(config: &mut Option<Value>, flag: &str, name: &str, value: Value) -> anyhow::Result<()> {
     let Value::Object(settings) = config.get_or_insert_with(|| Value::Object(Map::new())) else {
         return Err(usage(format!(
@@ -98,7 +98,7 @@ fn add(config: &mut Option<Value>, flag: &str, name: &str, value: Value) -> anyh
     Ok(())
 }
 
-/// One of the smallest bundles: `cpus:1;mem:32`.
+/// Parses one minimum allocatable bundle, such as `cpus:1;mem:32`.
 fn bundle(text: &str) -> anyhow::Result<Value> {
     let refuse = |why: String| {
         usage(format!(
@@ -120,7 +120,7 @@ fn bundle(text: &str) -> anyhow::Result<Value> {
 }
 
 impl Choice {
-    /// What makes modules.
+    /// Returns the factory for the chosen module.
     pub(crate) fn make(&self) -> anyhow::Result<Make> {
         let made = Modules::default().make(&self.name, &self.config);
         made.map_err(|error| {

@@ -57,7 +57,7 @@ struct Args {
     user_map: Vec<String>,
 }
 
-/// `licence=10`, in thousandths.
+/// Parses a limit such as `licence=10`, in thousandths.
 fn limit(text: &str) -> Result<(String, u64), String> {
     let wrong = || format!("{text:?} is not a valid limit; use NAME=N, as in licence=10");
     let (name, much) = text.split_once('=').ok_or_else(wrong)?;

@@ -1,4 +1,4 @@
-//! The flags of `allot agent` for agents that come and go.
+//! The flags of `allot agent` for short-lived agents.
 
 use std::path::Path;
 use std::time::Duration;

@@ -127,7 +127,7 @@ enum Detection {
     Slow,
 }
 
-/// Runs the role, or a command about masters.
+/// Runs the master component, or a subcommand that manages masters.
 pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
     match args.command {
         Some(command) => crate::master::run(ctx, command).await,
@@ -135,7 +135,8 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Starts a master with its page, which answers to `hosts` and to the master's own names.
+/// Starts a master with its web UI, which accepts requests for `hosts` and for the master's own
+/// host names.
 pub(crate) async fn start(
     config: Config,
     allocator: &allocator::Choice,
@@ -154,7 +155,7 @@ pub(crate) async fn start(
     Ok(allotment_master::start_with_page(config, Box::new(move || make()), page).await?)
 }
 
-/// A single address is a network too.
+/// Parses a network. A single IP address is also accepted.
 fn network(text: &str) -> Result<IpNet, &'static str> {
     let text = text.trim();
     let parsed = text
@@ -185,7 +186,7 @@ async fn serve_master(ctx: &Context, args: Serve) -> anyhow::Result<ExitCode> {
     let secret = args.secret_file;
     let secret = secret.map(|file| files::text("the secret file", &file));
     let joined = args.join.join(",");
-    // A master is named with its port.
+    // A master address always includes a port, so a value without a colon may be a file.
     let is_file = !joined.contains(':') && Path::new(&joined).is_file();
     let is_token = is_file || Invitation::is_meant(&joined);
     let invitation = is_token.then(|| token(&joined));

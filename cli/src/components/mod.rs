@@ -1,6 +1,7 @@
-//! Roles as processes: flags to settings, one `ready` line, a clean end.
+//! Runs components as processes: turns flags into settings, prints one `ready` line and shuts down
+//! cleanly.
 //!
-//! What a role does is left to its crate.
+//! Each component's behaviour is in its own crate.
 
 pub(crate) mod agent;
 pub(crate) mod allocator;
@@ -46,7 +47,7 @@ pub(crate) struct Common {
     tls_key: Option<PathBuf>,
 }
 
-/// A role that serves.
+/// A running component.
 #[derive(Debug)]
 pub(crate) enum Role {
     Master(allotment_master::Running),
@@ -55,7 +56,7 @@ pub(crate) enum Role {
 }
 
 impl Role {
-    /// Its name, as in `allot <name>`.
+    /// The component's name, as in `allot <name>`.
     pub(crate) const fn name(&self) -> &'static str {
         match self {
             Self::Master(_) => "master",
@@ -64,7 +65,7 @@ impl Role {
         }
     }
 
-    /// Where it serves.
+    /// The component's URL.
     pub(crate) fn url(&self) -> &str {
         match self {
             Self::Master(running) => running.url(),
@@ -73,7 +74,7 @@ impl Role {
         }
     }
 
-    /// Of an agent whose tasks do without some isolators: which and why, and what to do.
+    /// For an agent with unavailable isolators, a message that names them, the reasons and the fix.
     pub(crate) fn missing_isolators(&self) -> Option<String> {
         let Self::Agent(agent) = self else {
             return None;
@@ -96,7 +97,7 @@ impl Role {
         })
     }
 
-    /// Ends it cleanly; what it does for others goes on under the next process of its kind.
+    /// Stops the component cleanly, leaving its work for the next process of its kind to resume.
     pub(crate) async fn leave(self) {
         match self {
             Self::Agent(running) => running.leave().await,
@@ -104,7 +105,7 @@ impl Role {
         }
     }
 
-    /// Ends it cleanly, an agent for good: with its tasks.
+    /// Stops the component cleanly. An agent stops permanently, and kills its tasks.
     pub(crate) async fn stop(self) {
         match self {
             Self::Master(running) => running.stop().await,
@@ -113,7 +114,7 @@ impl Role {
         }
     }
 
-    /// Waits until it dies by itself, and says why.
+    /// Waits until the component exits without being asked to, and returns the reason.
     pub(crate) async fn died(&mut self) -> anyhow::Error {
         match self {
             Self::Master(running) => running.wait().await.into(),
@@ -122,8 +123,8 @@ impl Role {
         }
     }
 
-    /// Waits until it does what it is there for. That is the moment when it listens, except for
-    /// frameworks, of which another process may lead; false when it died before.
+    /// Waits until the component is serving, and returns false if it exited first. Masters and
+    /// agents serve once they listen; a framework may have to wait while another process leads.
     pub(crate) async fn serves(&mut self) -> bool {
         match self {
             Self::Framework(running) => running.serves().await,
@@ -131,20 +132,20 @@ impl Role {
         }
     }
 
-    /// `ready <name> <url>` on stdout.
+    /// Prints `ready <name> <url>` on stdout.
     pub(crate) fn announce(&self) -> anyhow::Result<()> {
         output::line(&format!("ready {} {}", self.name(), self.url()))
     }
 }
 
-/// Says on stderr which isolators the tasks of this agent do without, when there are any.
+/// Prints this agent's unavailable isolators on stderr, if there are any.
 pub(crate) fn note_missing_isolators(role: &Role) {
     if let Some(sentence) = role.missing_isolators() {
         output::note(&sentence);
     }
 }
 
-/// Starts one role and serves until SIGINT, SIGTERM, SIGUSR1 or its death.
+/// Starts one component and serves until SIGINT, SIGTERM, SIGUSR1 or its failure.
 pub(crate) async fn serve<C: fmt::Debug, E: Into<anyhow::Error>>(
     common: &Common,
     config: C,
@@ -193,8 +194,8 @@ pub(crate) async fn serve<C: fmt::Debug, E: Into<anyhow::Error>>(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Whether an agent ended because an operator marked it as gone, or retired by itself. That is no
-/// failure, so a service manager does not start it again.
+/// Whether an agent exited because an operator marked it as gone, or because it retired. That is
+/// not a failure, so a service manager does not restart it.
 pub(crate) fn is_removal(error: &anyhow::Error) -> bool {
     matches!(
         error.downcast_ref(),
@@ -202,7 +203,7 @@ pub(crate) fn is_removal(error: &anyhow::Error) -> bool {
     )
 }
 
-/// How the life of a role comes to its end.
+/// The reason that a component stops serving.
 enum End {
     Died(anyhow::Error),
     Leaves,
@@ -216,15 +217,15 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     Duration::try_from(parsed).map_err(|_| wrong.to_owned())
 }
 
-/// Takes over a flag that was given.
+/// Overrides a setting with a flag, if the flag was given.
 fn set<T>(setting: &mut T, flag: Option<T>) {
     if let Some(value) = flag {
         *setting = value;
     }
 }
 
-/// Where others reach what listens on every interface: by this machine's name. `None`: at the
-/// address that it listens on.
+/// The URL, with this machine's hostname, of a server that listens on every interface. `None` means
+/// that the listening address should be used.
 pub(crate) fn by_name(ip: IpAddr, port: u16) -> Option<String> {
     // The system picks a port only later.
     let named = ip.is_unspecified() && port != 0;

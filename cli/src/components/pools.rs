@@ -60,7 +60,7 @@ fn config(launch: Launch, providers: Option<PathBuf>) -> Config {
     }
 }
 
-/// Parses an agent's command line, so that a mistake is not first found on a machine.
+/// Validates an agent's command line, so that errors surface before a machine is started.
 fn check_agent_flags(arguments: &[String]) -> Result<(), AgentFlagsError> {
     let words = std::iter::once("allot").chain(arguments.iter().map(String::as_str));
     let parsed = crate::cli::command().try_get_matches_from(words);

@@ -1,4 +1,4 @@
-//! Registries of images, as agents and services are told of them.
+//! Image registry flags, shared by the agent and the services framework.
 
 use std::path::PathBuf;
 

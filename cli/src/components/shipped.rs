@@ -15,7 +15,7 @@ use crate::components::framework::Flags;
 use crate::components::{self, batch, functions, pools, services, spark};
 use crate::context::Context;
 
-/// In the order in which `allot local` starts them.
+/// The shipped frameworks, in the order in which `allot local` starts them.
 pub(crate) static SHIPPED: [Shipped; 5] = [
     Shipped {
         descriptor: &allotment_services::DESCRIPTOR,
@@ -49,7 +49,7 @@ pub(crate) type Starting = BoxFuture<'static, Result<Running, StartError>>;
 type Run =
     for<'a> fn(&'a Context, Flags, &'a ArgMatches) -> LocalBoxFuture<'a, anyhow::Result<ExitCode>>;
 
-/// One row. Only the descriptor is required.
+/// One shipped framework. Only the descriptor is required.
 #[derive(Debug)]
 pub(crate) struct Shipped {
     pub(crate) descriptor: &'static Descriptor,
@@ -98,7 +98,7 @@ pub(crate) struct Invocation {
 }
 
 impl Invocation {
-    /// Whether it runs the framework, and not one of its subcommands.
+    /// Whether it runs the framework itself rather than one of its subcommands.
     pub(crate) fn serves(&self) -> bool {
         self.matches.subcommand().is_none()
     }

@@ -1,4 +1,4 @@
-//! `allot spark`, without a command after it.
+//! `allot spark` without a subcommand: runs the Spark framework.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -34,7 +34,7 @@ struct Args {
     failover_timeout: Duration,
 }
 
-/// Runs the framework, or the command.
+/// Runs the framework, or the subcommand if one is given.
 async fn run(ctx: &Context, flags: Flags, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
     let args = Args::from_arg_matches(matches)?;
     if let Some(command) = args.command {

@@ -1,4 +1,4 @@
-//! The second half: a word count as batch jobs, merged and compared with the direct answer.
+//! The batch workload: a word count as batch jobs, merged and compared with a direct count.
 
 use allotment_proto::allot::batch_client::BatchClient;
 use allotment_proto::allot::{JobSelection, WaitJobsRequest};
@@ -61,7 +61,7 @@ async fn count(story: &mut Story) -> anyhow::Result<String> {
     ))
 }
 
-/// Submits a file and waits until all its jobs have ended well; returns how many there were.
+/// Submits a file and waits until all its jobs have succeeded. Returns their number.
 async fn submit(story: &mut Story, file: &str, what: &'static str) -> anyhow::Result<u64> {
     let printed = story.command(&["job", "submit", file]).await?;
     let cluster = cluster_of(&printed)

@@ -1,4 +1,4 @@
-//! The examples that the demo submits, shipped inside the binary, and the answer they must give.
+//! The examples that the demo submits, shipped inside the binary, and their expected result.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -25,7 +25,7 @@ macro_rules! parts {
     };
 }
 
-/// What is submitted, by name below `examples/`.
+/// The submitted files, by their names in `examples/`.
 const SUBMITTED: &[(&str, &str)] = &[
     example!("web.json"),
     example!("wordcount.sub"),
@@ -41,7 +41,7 @@ const TEXT: &[(&str, &str)] = parts![
     "36" "37" "38" "39" "40" "41" "42" "43" "44" "45" "46" "47" "48" "49" "50" "51" "52" "53"
 ];
 
-/// Where `wordcount-merge.sub` leaves its answer.
+/// The output file of `wordcount-merge.sub`.
 const MERGED: &str = "text/wordcount.txt";
 
 /// Writes every example below `folder`.
@@ -64,7 +64,7 @@ fn write_one(path: &Path, content: &str) -> std::io::Result<()> {
     Ok(())
 }
 
-/// The answer of the merging job: lines "COUNT WORD".
+/// Reads the output of the merge job: lines of the form "COUNT WORD".
 pub(super) fn merged_count(folder: &Path) -> anyhow::Result<Counts> {
     let path = folder.join(MERGED);
     let text = fs::read_to_string(&path)
@@ -83,7 +83,7 @@ pub(super) fn merged_count(folder: &Path) -> anyhow::Result<Counts> {
         })
 }
 
-/// The same counted directly: a word is a run of the letters a to z, upper case counting as lower.
+/// Counts the words directly. A word is a run of the letters a to z, ignoring case.
 pub(super) fn direct_count() -> Counts {
     let words = TEXT
         .iter()
@@ -95,7 +95,7 @@ pub(super) fn direct_count() -> Counts {
     })
 }
 
-/// The `n` most frequent words with their counts, for people.
+/// Formats the `n` most frequent words with their counts.
 pub(super) fn most_frequent(counts: &Counts, n: usize) -> String {
     let mut words: Vec<_> = counts.iter().collect();
     words.sort_by_key(|(word, count)| (std::cmp::Reverse(**count), *word));

@@ -1,5 +1,5 @@
-//! The app again, from a container image: one that is made here of this very program, and served by a
-//! small registry for as long as the demo lasts.
+//! Runs the app from a container image. The image is built from this executable and served by a
+//! small registry until the demo ends.
 
 use std::path::Path;
 
@@ -18,7 +18,8 @@ const NEEDED: [&str; 2] = ["filesystem/linux", "namespaces"];
 
 const PAGE: &str = "hello from a container image\n";
 
-/// Makes the image, serves it, and runs an app from it; says why where this machine cannot.
+/// Builds the image, serves it and runs an app from it. If this machine cannot run images, prints
+/// the reason.
 pub(crate) async fn tell(story: &mut Story) {
     story.screen.begin_act(
         "Container",
@@ -76,7 +77,7 @@ async fn can_isolate(story: &Story) -> anyhow::Result<Result<(), String>> {
     }))
 }
 
-/// Blocks.
+/// Builds the image. Blocks.
 fn make() -> std::io::Result<Made> {
     let mut image = Builder::default();
     image.program(&std::env::current_exe()?, "/usr/bin/allot")?;

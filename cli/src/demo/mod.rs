@@ -1,14 +1,14 @@
-//! `allot demo`: a local cluster that does the main job in front of the user's eyes.
+//! `allot demo`: runs example workloads on a local cluster and shows what happens.
 //!
-//! - [`screen`]: what a person sees.
-//! - [`story`]: the cluster's events, told while something is awaited.
+//! - [`screen`]: terminal output.
+//! - [`story`]: prints the cluster's events while the demo waits.
 //! - [`offer`]: the four steps of one resource offer.
-//! - [`service`] and [`batch`]: the two halves of the job, each with its checks; [`image`]: the first
-//!   one again, from a container image.
+//! - [`service`] and [`batch`]: the two main workloads, each with its checks; [`image`]: the
+//!   service again, from a container image.
 //! - [`full_cluster`]: a service starts although jobs fill the cluster.
 //! - [`files`]: the examples that are submitted, shipped inside the binary.
 //!
-//! It uses what users use: `allot app add`, `allot job submit` and the public APIs.
+//! It uses only public interfaces: `allot app add`, `allot job submit` and the public APIs.
 
 mod batch;
 mod files;
@@ -49,8 +49,8 @@ pub(crate) struct Args {
     verbose: bool,
 }
 
-/// Cores and MiB of memory of the three agents: different, so that it matters who is offered
-/// what, and small, so that any machine can keep the promise for the demo's small tasks.
+/// Cores and MiB of memory of the three agents. They differ, so that allocation decisions matter,
+/// and are small, so that any machine can run the demo's small tasks.
 const AGENTS: [(u64, u64); 3] = [(1, 1024), (2, 1536), (2, 2048)];
 
 /// Ports that each agent offers.
@@ -106,7 +106,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
             Ok(ExitCode::SUCCESS)
         }
     };
-    // Frameworks first; agents then end every task, and nothing is left behind.
+    // Frameworks stop first; agents then kill every task, so nothing is left behind.
     cluster.stop().await;
     outcome
 }
@@ -146,7 +146,7 @@ fn settings(folder: PathBuf) -> anyhow::Result<Settings> {
     })
 }
 
-/// The story from the first agent to the verdict; without `exit` it then waits for ever.
+/// Runs the demo from agent registration to the summary. Without `exit` it then waits forever.
 async fn show(
     ctx: &Context,
     screen: Screen,
@@ -202,7 +202,7 @@ async fn agents_register(story: &mut Story) -> anyhow::Result<Vec<AgentView>> {
     Ok(agents)
 }
 
-/// Says whether everything held.
+/// Prints the summary of the checks, and returns whether all passed.
 fn verdict(story: &mut Story) -> bool {
     let elapsed = story.screen.elapsed();
     let (held, failed) = story.screen.verdict();
@@ -238,7 +238,7 @@ async fn invite(story: &Story, ctx: &Context) {
         screen.command(&format!("alias allot={}", program.display()));
     }
     screen.command(&format!("export ALLOT_MASTER={}", ctx.master));
-    // They would lead the commands below to another cluster.
+    // These variables would direct the commands below to another cluster.
     for name in ["ALLOT_SERVICES", "ALLOT_BATCH"] {
         if std::env::var_os(name).is_some() {
             screen.command(&format!("unset {name}"));

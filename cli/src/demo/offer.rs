@@ -1,6 +1,6 @@
 //! The four steps of one resource offer, as in figure 3 of the Mesos paper (NSDI 2011).
 //!
-//! The demo subscribes as a framework, because the cluster's events add up several offers.
+//! The demo subscribes as a framework, because the cluster's events aggregate several offers.
 
 use allotment_framework_sdk::api::{Command, Event, Task, TaskState};
 use allotment_framework_sdk::{Config, Scheduler};

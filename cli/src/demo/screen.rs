@@ -13,7 +13,7 @@ use crate::output::{self, Cell, Tone, paint};
 const ACT_WIDTH: usize = 13;
 const TICK: Duration = Duration::from_millis(100);
 
-/// Writes the story and counts its checks.
+/// Prints the demo's output and counts its checks.
 #[derive(Debug)]
 pub(crate) struct Screen {
     started: Instant,
@@ -41,7 +41,7 @@ impl Screen {
         }
     }
 
-    /// A section of the story.
+    /// Prints a section heading.
     pub(crate) fn section(&self, title: &str) {
         let style = console::Style::new().bold().force_styling(self.colours);
         self.line(&format!("\n{}", style.apply_to(title)));
@@ -105,13 +105,13 @@ impl Screen {
         ));
     }
 
-    /// A line of what a command printed.
+    /// Prints a line of a command's output.
     pub(crate) fn printed(&self, text: &str) {
         let text = Cell::new(text, Tone::Dim);
         self.detail(&format!("  {}", text.painted(self.colours)));
     }
 
-    /// Something that happened in the cluster.
+    /// Prints a cluster event.
     pub(crate) fn event(&self, kind: &str, tone: Tone, message: &str) {
         if !self.verbose {
             return;
@@ -122,7 +122,7 @@ impl Screen {
         let message = Cell::from(message).painted(false);
         let line = format!("  {at}  {kind} {message}");
         if self.terminal {
-            // One event, one line: wrapped lines are hard to read as they come.
+            // One line per event: wrapped lines are hard to read while they scroll.
             let width = usize::from(console::Term::stdout().size().1);
             self.line(&console::truncate_str(&line, width, "…"));
         } else {
@@ -130,7 +130,7 @@ impl Screen {
         }
     }
 
-    /// Something that must be true.
+    /// Records and prints the result of a check.
     pub(crate) fn check(&mut self, outcome: Result<String, String>) {
         match outcome {
             Ok(held) => {
@@ -144,7 +144,7 @@ impl Screen {
         }
     }
 
-    /// How far a count has come. In a pipe, a line at each tenth.
+    /// Shows the progress of a count. In a pipe, prints a line at each tenth.
     pub(crate) fn progress(&mut self, what: &str, done: u64, total: u64) {
         if !self.verbose {
             return;
@@ -155,7 +155,7 @@ impl Screen {
                 bar.set_style(style(
                     "  {bar:40.green/black.bright} {pos}/{len} {msg}  {elapsed}",
                 ));
-                // So that time goes on being shown while nothing ends.
+                // Keeps the elapsed time updating while no job finishes.
                 bar.enable_steady_tick(TICK);
                 bar
             });
@@ -170,7 +170,7 @@ impl Screen {
         }
     }
 
-    /// Takes the progress bar away, when what it counts will not come.
+    /// Removes the progress bar, when its count will not advance any more.
     pub(crate) fn progress_ends(&mut self) {
         if self.verbose {
             self.clear_bar();
@@ -183,18 +183,19 @@ impl Screen {
         }
     }
 
-    /// How long it took so far.
+    /// The time elapsed so far.
     pub(crate) fn elapsed(&self) -> String {
         let elapsed = clock::now().duration_since(self.started).as_secs_f64();
         format!("{elapsed:.1} s")
     }
 
-    /// How many checks held, and which did not.
+    /// The number of checks that passed, and the failures.
     pub(crate) fn verdict(&self) -> (usize, &[String]) {
         (self.held, &self.failed)
     }
 
-    /// The reader may have gone; the demo then goes on, and its exit code still tells.
+    /// Prints a line. If the reader has closed the pipe, the demo continues, and its exit code
+    /// still reports the result.
     fn line(&self, text: &str) {
         match &self.bar {
             Some(bar) => bar.suspend(|| drop(output::line(text))),

@@ -1,6 +1,6 @@
-//! The first half: a Marathon app becomes three HTTP servers that answer.
+//! The service workload: a Marathon app that runs three HTTP servers.
 //!
-//! [`serves`] does it for any app; [`super::image`] has another one.
+//! [`serves`] deploys and checks any app; [`super::image`] uses it too.
 
 use allotment_operator::apps::{self, AppsRequest};
 use hyper::Method;
@@ -10,7 +10,7 @@ use super::story::{Story, pause};
 use crate::http;
 use crate::rpc::Peer;
 
-/// The parts of Marathon's answers that are looked at.
+/// The parts of Marathon's response that the demo reads.
 #[derive(Debug, Deserialize)]
 struct Tasks {
     tasks: Vec<Task>,

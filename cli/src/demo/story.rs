@@ -1,4 +1,4 @@
-//! Tells what happens in the cluster while something is awaited.
+//! Prints the cluster's events while the demo waits for a step.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -12,20 +12,20 @@ use super::screen::Screen;
 use crate::context::Context;
 use crate::view;
 
-/// As long as a slow machine may take for one step of the story.
+/// The timeout for one step of the demo, long enough for a slow machine.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Between two looks at a state that is asked for again and again.
+/// Sleeps between two polls.
 pub(crate) async fn pause() {
     tokio::time::sleep(Duration::from_millis(20)).await;
 }
 
-/// What the story hears beside the step it awaits.
+/// A notification that arrives while the demo waits for a step.
 #[derive(Debug)]
 pub(crate) enum Heard {
-    /// Something happened in the cluster.
+    /// A cluster event.
     Event(ClusterEvent),
-    /// A count went on.
+    /// A count advanced.
     Progress {
         what: &'static str,
         done: u64,
@@ -33,14 +33,15 @@ pub(crate) enum Heard {
     },
 }
 
-/// The cluster, the screen, and where the examples are.
+/// The state of a running demo: the cluster, the screen and the examples' directory.
 #[derive(Debug)]
 pub(crate) struct Story {
     pub(crate) ctx: Context,
     pub(crate) screen: Screen,
-    /// Whether each task's events are told; with hundreds of tasks their count is, beside offers.
+    /// Whether each task's events are printed. With hundreds of tasks, only their count and the
+    /// offers are shown.
     pub(crate) tells_tasks: bool,
-    /// Where the app's instances answer.
+    /// The URLs of the app's instances.
     pub(crate) instances: Vec<String>,
     folder: PathBuf,
     heard: mpsc::Receiver<Heard>,
@@ -48,14 +49,14 @@ pub(crate) struct Story {
 }
 
 impl Story {
-    /// Begins to listen to the master's events.
+    /// Subscribes to the master's events.
     pub(crate) async fn begin(
         ctx: &Context,
         screen: Screen,
         folder: &Path,
     ) -> anyhow::Result<Self> {
-        // When the screen is slow the listener waits, and the master drops it if that lasts: the
-        // demo then goes on without events.
+        // If the screen is slow, the listener blocks and the master eventually disconnects it. The
+        // demo then continues without events.
         let (teller, heard) = mpsc::channel(1024);
         let request = EventsRequest {
             replay: true,
@@ -81,20 +82,20 @@ impl Story {
         })
     }
 
-    /// Where the examples are, and where commands run.
+    /// The directory that holds the examples, and in which commands run.
     pub(crate) fn folder(&self) -> &Path {
         &self.folder
     }
 
-    /// Lets a task report what the story should tell.
+    /// A sender through which an async task can report progress.
     pub(crate) fn teller(&self) -> mpsc::Sender<Heard> {
         self.teller.clone()
     }
 
-    /// Awaits a step, telling what is heard meanwhile.
+    /// Awaits a step, and prints the notifications that arrive meanwhile.
     ///
     /// # Errors
-    /// Those of the step, and one that says `what` did not come in time.
+    /// The step's own errors, or a timeout that names `what`.
     pub(crate) async fn until<T>(
         &mut self,
         what: &str,

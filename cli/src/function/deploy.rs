@@ -110,7 +110,7 @@ impl Triggers {
 }
 
 impl Args {
-    /// The function's name, and its code unless that stays or is an image.
+    /// The function's name, and the path of its code unless the code is unchanged or an image.
     fn target(&self) -> anyhow::Result<(String, Option<&Path>)> {
         let first = &self.target[0];
         let text = first.display().to_string();

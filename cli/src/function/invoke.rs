@@ -14,7 +14,7 @@ use crate::function_client::api::Api;
 use crate::rpc::Peer;
 use crate::{http, output};
 
-/// After this long without a result, the command says why calls wait.
+/// After this long without a result, the command explains why calls are waiting.
 const EXPLAIN_EVERY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, clap::Args)]

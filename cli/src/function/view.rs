@@ -10,7 +10,7 @@ use crate::output::{self, Cell, Format, Row, Tone};
 
 const FOLLOW_EVERY: Duration = Duration::from_millis(250);
 
-/// What a function runs, in a few words.
+/// A short description of a function's code.
 pub(super) fn code(definition: &Definition) -> String {
     match &definition.code {
         Code::Image { name, .. } => name.clone(),

@@ -32,7 +32,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
 const POLL: Duration = Duration::from_millis(100);
 const POLLS_MAX: u32 = 300;
 
-/// An archive in pieces.
+/// An archive as a stream of chunks.
 pub(crate) type Chunks<'a> = LocalBoxStream<'a, anyhow::Result<Bytes>>;
 
 #[derive(Debug)]
@@ -228,7 +228,8 @@ fn is_dynamic(lot: &Lot) -> bool {
     (lot.reservations().last()).is_some_and(|it| it.kind == ReservationKind::Dynamic)
 }
 
-/// The volume on the smallest of `disks` that has its type and size, and is open to its role.
+/// Places the volume on the smallest of `disks` that has its type and size, and is available to its
+/// role.
 fn place(volume: &Resources, disks: &Resources) -> Option<Resources> {
     let (old, persistence) = volume.volumes().next()?;
     let role = old.reserved_for()?;

@@ -1,4 +1,4 @@
-//! Who uses the queue, and what share he gets.
+//! The queue's accounts and their fair-share settings.
 
 use std::process::ExitCode;
 

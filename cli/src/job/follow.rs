@@ -1,4 +1,4 @@
-//! Waiting for jobs, and reading what they write.
+//! Waits for jobs, and reads their output.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use super::{connect, selection};
 use crate::context::Context;
 use crate::output;
 
-/// After so long without an end it is looked whether there can be one.
+/// If no job ends for this long, the command checks whether any still can.
 const QUIET: Duration = Duration::from_secs(3);
 
 pub(super) async fn wait(ctx: &Context, jobs: &[String]) -> anyhow::Result<ExitCode> {
@@ -69,7 +69,8 @@ pub(super) async fn until_ended(
     })
 }
 
-/// What to say when all that is waited for is held, and would be for ever; else nothing.
+/// The message to print if all awaited jobs are held, so that the wait would never end; otherwise
+/// an empty string.
 async fn only_held(batch: &mut Batch, selection: &JobSelection) -> anyhow::Result<String> {
     const NAMED: usize = 3;
     let mut request = ListJobsRequest {

@@ -154,7 +154,7 @@ fn id(job: &JobView) -> String {
     format!("{}.{}", job.cluster, job.proc)
 }
 
-/// What runs; where the image names the program, it stands for that.
+/// The job's command line. If the image defines the program, the image's name takes its place.
 fn command(job: &JobView) -> String {
     let image = job.image.as_deref().filter(|_| job.executable.is_empty());
     let mut line = image.unwrap_or(&job.executable).to_owned();

@@ -1,4 +1,5 @@
-//! Submit files and single commands: read and checked here, as `condor_submit` does.
+//! Submit files and single commands, which are parsed and validated on the client, as in
+//! `condor_submit`.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

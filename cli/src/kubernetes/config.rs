@@ -1,4 +1,4 @@
-//! Kubeconfig files, and the token that a user's kubeconfig asks for.
+//! Kubeconfig files, and the token that a user's kubeconfig requests.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -75,7 +75,7 @@ impl Target {
 }
 
 impl Kubeconfig {
-    /// Replaces the entries named `allot`, keeps all others, and says what it did.
+    /// Replaces the entries named `allot` and keeps all others. Returns a message for the user.
     pub(super) fn merge(mut self, ours: &Value) -> anyhow::Result<String> {
         for (key, value) in ours.as_object().into_iter().flatten() {
             let mut value = value.clone();

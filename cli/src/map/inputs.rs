@@ -20,11 +20,11 @@ use tokio::sync::mpsc;
 
 use crate::exit::usage;
 
-/// What takes the inputs.
+/// The kind of consumer that receives the inputs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
     Function,
-    /// Files with relative paths are sent to it.
+    /// A command. Files with relative paths are sent to it.
     Command,
     SharedCommand,
 }
@@ -145,7 +145,8 @@ impl Inputs {
         })
     }
 
-    /// Reads on a thread, which waits while the map has enough. The bar gets the final count.
+    /// Reads on a thread, which blocks while the map has enough inputs queued. The progress bar
+    /// gets the final count.
     pub(super) fn start(self, bar: ProgressBar) -> mpsc::Receiver<Chunk> {
         let (sender, receiver) = mpsc::channel(2);
         let mut reader = Reader {

@@ -1,5 +1,5 @@
-//! How far the agent is with what a command needs before it begins: on a terminal one line that
-//! changes, elsewhere a line for each step.
+//! Shows the agent's progress in preparing a command: one updating line on a terminal, otherwise
+//! one line per step.
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::output;
 
-/// What was said last.
+/// The progress display and its latest message.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
     told: String,
@@ -16,7 +16,7 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// Shows what the agent says.
+    /// Shows a progress message from the agent.
     pub(crate) fn tell(&mut self, text: &str) {
         if text == self.told {
             return;
@@ -30,7 +30,7 @@ impl Progress {
         }
     }
 
-    /// The wait is over.
+    /// Clears the spinner.
     pub(crate) fn end(&mut self) {
         if let Some(bar) = self.bar.take() {
             bar.finish_and_clear();
@@ -41,7 +41,7 @@ impl Progress {
 fn spinner() -> ProgressBar {
     let bar = ProgressBar::new_spinner();
     bar.enable_steady_tick(Duration::from_millis(100));
-    // The template is right, or there is a plainer line.
+    // Fall back to the default style if the template is invalid.
     match ProgressStyle::with_template("{spinner} {wide_msg}") {
         Ok(style) => bar.with_style(style),
         Err(_) => bar,

@@ -1,22 +1,22 @@
-//! Aligned columns, and what a narrow terminal shows of them.
+//! Tables with aligned columns that adapt to narrow terminals.
 //!
-//! Where there is no limit nothing is shortened. On a terminal a table fits its width: first goes
-//! what says nothing in any row, then what is worth least; what stays gets the room. The first
-//! column, by which a thing is named in the next command, is always whole, on a line of its own
-//! where it leaves too little to the others.
+//! Without a width limit nothing is shortened. On a terminal a table fits the width: columns that
+//! are uninformative in every row are dropped first, then the least important ones, and the rest
+//! share the space. The first column, which identifies the object in later commands, is never
+//! truncated. It gets its own line if it would leave too little space for the others.
 
 use console::{measure_text_width, truncate_str};
 
 use super::{Cell, Tone, paint};
 
 const GAP: usize = 2;
-/// How far the rest of a row stands in below a name with a line of its own.
+/// The indentation of the rest of a row when its name is on a separate line.
 const INDENT: usize = 2;
-/// With less than this beside its name a row says too little.
+/// The minimum useful width for the columns next to a row's name.
 const REST_LEAST: usize = 36;
 
-/// What a narrow terminal may take away: titles of columns, the first to go first, and how many
-/// characters still say something (0: whole or not at all). Others are always there, whole.
+/// The columns that a narrow terminal may drop, first to be dropped first, each with its minimum
+/// useful width (0: never truncated). Other columns are always shown in full.
 const YIELDING: [(&str, usize); 27] = [
     ("URL", 16),
     ("ENTRY", 0),
@@ -47,15 +47,15 @@ const YIELDING: [(&str, usize); 27] = [
     ("MESSAGE", 30),
 ];
 
-/// The one column of sentences that are read to their end: they go on below themselves.
+/// The one column of sentences that must be readable in full, so it wraps.
 const FLOWING: &str = "WHAT";
-/// Lines of fewer characters are hard to read.
+/// The minimum width of the wrapping column: shorter lines are hard to read.
 const FLOWING_LEAST: usize = 40;
 
-/// What a cell holds that has nothing to tell.
+/// Cell values that carry no information.
 const SILENT: [&str; 4] = ["", "-", "0", "active"];
 
-/// A table as text, and the titles of the columns that had no room.
+/// A table as text, and the titles of the columns that did not fit.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Table {
     pub(super) text: String,
@@ -109,7 +109,7 @@ pub(super) fn table(
     }
 }
 
-/// One row: a line, and more of them where sentences go on.
+/// Writes one row: one line, or several if a cell wraps.
 fn write_row<'a>(
     out: &mut String,
     indent: usize,
@@ -152,19 +152,19 @@ fn write_row<'a>(
 }
 
 struct Column<'a> {
-    /// It names the thing.
+    /// The column identifies the object.
     names: bool,
     title: &'a str,
-    /// Numbers stand right.
+    /// The column is right-aligned, for numbers.
     right: bool,
-    /// As wide as its widest cell.
+    /// The width of the widest cell.
     width: usize,
-    /// No row has anything to tell there.
+    /// No row has an informative value in this column.
     silent: bool,
 }
 
 impl<'a> Column<'a> {
-    /// A title that begins with `>` stands over numbers.
+    /// A title that starts with `>` marks a numeric column.
     fn new<'b>(names: bool, title: &'a str, cells: impl Iterator<Item = &'b Cell>) -> Self {
         let bare = title.trim_start_matches('>');
         let mut column = Self {
@@ -186,7 +186,7 @@ impl<'a> Column<'a> {
         place.filter(|_| !self.names)
     }
 
-    /// The width below which it says nothing any more.
+    /// The column's minimum useful width.
     fn least(&self) -> usize {
         let least = match self.yields().map(|i| YIELDING[i].1) {
             _ if self.title == FLOWING => FLOWING_LEAST,
@@ -220,7 +220,7 @@ fn fit(columns: &[Column<'_>], room: usize) -> Vec<Option<usize>> {
     {
         widths[next] = None;
     }
-    // What is left over is taken from the widest first, so that short ones stay whole.
+    // Narrow the widest columns first, so that short ones stay complete.
     while total(&widths) > room {
         let widest = (0..columns.len())
             .filter(|i| widths[*i].is_some_and(|width| width > columns[*i].least()))
@@ -238,8 +238,8 @@ fn total(widths: &[Option<usize>]) -> usize {
     shown.clone().sum::<usize>() + GAP * shown.count().saturating_sub(1)
 }
 
-/// `text` in lines of at most `width`, broken between words. Longer words stay whole, because they
-/// are ids that somebody copies.
+/// Wraps `text` at word boundaries to at most `width`. Longer words are not split, because they are
+/// ids that users copy.
 fn wrapped(text: &str, width: usize) -> Vec<String> {
     let mut lines = Vec::new();
     let mut line = String::new();

@@ -1,11 +1,11 @@
-//! Instants and durations as people read them.
+//! Human-readable times and durations.
 
 use std::time::Duration;
 
 use allotment_operator::view::local;
 
-/// How the master writes an instant in a sentence: seconds since the epoch with three decimals,
-/// as in `until 1797558025.510s`. Ten digits are the years 2001 to 2286, eleven "never".
+/// The master writes times in messages as seconds since the epoch with three decimals, as in
+/// `until 1797558025.510s`. Ten digits cover the years 2001 to 2286, and eleven mean "never".
 const EPOCH_DIGITS: std::ops::RangeInclusive<usize> = 10..=11;
 const MILLIS_DIGITS: usize = 3;
 
@@ -47,7 +47,7 @@ fn epoch(number: &str) -> Option<String> {
     Some(local(then, "%Y-%m-%d %H:%M:%S"))
 }
 
-/// A duration for people, two units at most: `3s`, `4m 20s`, `2h 5m`, `3d 4h`.
+/// Formats a duration with at most two units: `3s`, `4m 20s`, `2h 5m`, `3d 4h`.
 pub(crate) fn duration(duration: Duration) -> String {
     let secs = duration.as_secs();
     let two = |big: u64, big_unit: &str, small: u64, small_unit: &str| {
@@ -66,7 +66,7 @@ pub(crate) fn duration(duration: Duration) -> String {
     }
 }
 
-/// How long ago a Unix time in seconds was; `0ms` for times to come.
+/// The time elapsed since a Unix time in seconds; `0ms` for future times.
 pub(crate) fn age(unix_seconds: f64) -> String {
     let now = jiff::Timestamp::now().as_millisecond();
     #[expect(

@@ -26,7 +26,7 @@ async fn demand(ctx: &Context) -> anyhow::Result<DemandView> {
     Ok(answer.map_err(|status| ctx.refused(&status))?.into_inner())
 }
 
-/// Lists what waits.
+/// Lists the pending demand.
 pub(super) async fn list(ctx: &Context, watch: Watch) -> anyhow::Result<()> {
     output::listing(ctx.output, watch, async || Ok(demand(ctx).await?.waiting)).await
 }

@@ -1,5 +1,4 @@
-//! What `allot run` says of the command's container, in the words of `docker run`: image, network,
-//! ports, folders.
+//! The container flags of `allot run`, modelled on `docker run`: image, network, ports and volumes.
 
 use allotment_framework_sdk::Command;
 use allotment_framework_sdk::api::ContainerInfo;
@@ -15,7 +14,7 @@ use clap_complete::engine::ArgValueCandidates;
 
 use crate::exit::Failure;
 
-/// Folders that a container gets anew are kept here in its sandbox.
+/// The sandbox subdirectory that holds the volumes created for a container.
 const FRESH: &str = ".volumes";
 
 /// Flags of the container.
@@ -59,10 +58,11 @@ pub(super) struct Flags {
 }
 
 impl Flags {
-    /// What runs, with its container where it has one of its own, and the ports that lead to it.
+    /// Builds the command, wrapped in its container if it has one, and returns it with its
+    /// published ports.
     ///
     /// # Errors
-    /// Flags that do not go together.
+    /// Fails if the flags are incompatible.
     pub(super) fn command(self, words: Vec<String>) -> Result<(Command, Vec<Published>), Failure> {
         let shares = matches!(self.network.as_deref(), Some("host" | "none"));
         if shares && !self.publish.is_empty() {
@@ -95,9 +95,9 @@ impl Flags {
         Ok((command, self.publish))
     }
 
-    /// `None`: there is nothing to say of it.
+    /// Returns `None` if no flag requires a container description.
     fn container(&self) -> Option<ContainerInfo> {
-        // Only Docker's option has a volume filled from the image.
+        // Only Docker's `volume` option can populate a volume from the image.
         let is_option = |volume: &&Volume| {
             self.image.is_some() && !matches!(volume.source, VolumeSource::Host(_))
         };
@@ -111,7 +111,7 @@ impl Flags {
         let Some(image) = &self.image else {
             let bridge = (!self.publish.is_empty()).then_some("bridge");
             let network = self.network.as_deref().or(bridge);
-            // Which is what it has without a word.
+            // Host networking is the default without an image.
             let network = network.filter(|name| *name != "host");
             let container = ContainerInfo {
                 r#type: Type::Mesos.into(),
@@ -155,8 +155,8 @@ impl Flags {
     }
 }
 
-/// The program and its arguments. As with Docker, a program that is named in the place of the
-/// image's gets none of the image's arguments.
+/// Resolves the program and its arguments. As in Docker, overriding the entrypoint discards the
+/// image's default arguments.
 fn program(image: bool, entrypoint: Option<&str>, words: Vec<String>) -> Result<Command, Failure> {
     let exec = |program: &str, arguments| Command::Exec {
         program: program.to_owned(),
@@ -165,7 +165,7 @@ fn program(image: bool, entrypoint: Option<&str>, words: Vec<String>) -> Result<
     match entrypoint {
         Some(program) if !program.is_empty() => return Ok(exec(program, words)),
         None if image => return Ok(Command::OfImage { arguments: words }),
-        // An empty one takes the image's away.
+        // An empty entrypoint clears the image's entrypoint.
         Some(_) | None => {}
     }
     match words.split_first() {
@@ -203,8 +203,8 @@ fn option(volume: &Volume) -> mesos::Parameter {
     }
 }
 
-/// What is plainly no image; the agent looks closer, and has its patterns compiled already, which
-/// takes longer than a short command.
+/// Rejects obviously invalid image names. The agent does the full validation with precompiled
+/// patterns; compiling them here would take longer than a short command.
 fn image(text: &str) -> Result<String, String> {
     let name = text.rsplit('/').next().unwrap_or_default();
     let name = name.split([':', '@']).next().unwrap_or_default();
@@ -228,7 +228,7 @@ fn networks() -> Vec<CompletionCandidate> {
     ["bridge", "host", "none"].map(Into::into).into()
 }
 
-/// A place in the container.
+/// Validates a path inside the container.
 fn place(text: &str) -> Result<String, String> {
     let mut parts = text.split('/');
     if text.starts_with('/') && text != "/" && parts.all(|part| part != "..") {

@@ -1,4 +1,4 @@
-//! The task's output, copied to ours as it grows.
+//! Copies the task's output to this process's stdout and stderr as it is written.
 
 use std::time::Duration;
 
@@ -14,20 +14,21 @@ use tokio::time::Instant;
 
 use crate::output;
 
-/// How long an agent that cannot be reached is tried again once the task has ended.
+/// How long an unreachable agent is retried after the task has ended.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// For tasks that ended without a summary: their agent is gone, or never ran them.
+/// The output timeout for tasks that ended without a summary, because their agent is gone or never
+/// ran them.
 const LAST_WORDS: Duration = Duration::from_secs(2);
 
-/// What is known of the sizes of the files.
+/// The sizes of the output files, if known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Sizes {
     /// The task still runs.
     Growing,
-    /// It ended and left this many bytes.
+    /// The task ended with these file sizes, in bytes.
     Final { stdout: u64, stderr: u64 },
-    /// It ended and nobody knows.
+    /// The task ended without reporting the sizes.
     Unknown,
 }
 
@@ -36,14 +37,14 @@ enum Sizes {
 pub(super) struct Streams {
     sizes: watch::Sender<Sizes>,
     copying: tokio::task::JoinHandle<anyhow::Result<()>>,
-    /// `copying` was awaited and has ended well.
+    /// Whether `copying` has already been awaited to completion.
     ended: bool,
 }
 
 #[derive(Debug, Clone)]
 struct Place {
     agent_url: String,
-    /// Finds the agent when it is no longer at that URL, as a relayed one after a failover.
+    /// Locates the agent if its URL changes, as a relayed agent's does after a failover.
     lookup: Option<(Sandboxes, AgentId)>,
     framework: FrameworkId,
     task: TaskId,
@@ -109,7 +110,7 @@ impl Streams {
         }
     }
 
-    /// Waits until copying fails, which means that our own stdout is gone.
+    /// Waits until copying fails, which means that this process's stdout was closed.
     pub(super) async fn failed(&mut self) -> anyhow::Error {
         if !self.ended {
             let copied = (&mut self.copying)
@@ -123,13 +124,13 @@ impl Streams {
         std::future::pending().await
     }
 
-    /// Waits until everything that the ended task left was copied.
+    /// Waits until all output of the ended task has been copied.
     pub(super) async fn finish(self, summary: Option<&SandboxSummary>) -> anyhow::Result<()> {
         let sizes = summary.map_or(Sizes::Unknown, |summary| Sizes::Final {
             stdout: summary.stdout_bytes,
             stderr: summary.stderr_bytes,
         });
-        // Nobody listens when copying failed, which the next line tells.
+        // There is no receiver if copying failed; awaiting the copy below reports that.
         let _ = self.sizes.send(sizes);
         if self.ended {
             return Ok(());
@@ -139,7 +140,7 @@ impl Streams {
 }
 
 impl Sizes {
-    /// How many bytes `file` will have; `None` while that is open.
+    /// The final size of `file` in bytes, or `None` if it is not known.
     const fn of(self, file: File) -> Option<u64> {
         match (self, file) {
             (Self::Growing | Self::Unknown, _) => None,
@@ -148,7 +149,7 @@ impl Sizes {
         }
     }
 
-    /// How long no byte may come before the rest is given up.
+    /// How long to wait for more data before abandoning the rest.
     const fn patience(self) -> Duration {
         match self {
             Self::Growing => Duration::MAX,
@@ -158,14 +159,14 @@ impl Sizes {
     }
 }
 
-/// How far the copying of one file came.
+/// The progress of copying one file.
 #[derive(Debug, Default)]
 struct Copied {
-    /// Where to read on.
+    /// The position at which to resume reading.
     next: Position,
-    /// Over all files that had the name.
+    /// The bytes copied, summed across rotations.
     n_bytes: u64,
-    /// The file was rotated at least once: its final size is not that of all that was written.
+    /// Whether the file was rotated, in which case its final size is not the total written.
     rotated: bool,
 }
 
@@ -177,7 +178,7 @@ impl Copied {
         self.n_bytes += piece.bytes.len() as u64;
     }
 
-    /// Everything is here, as far as the final size tells.
+    /// Whether the final size shows that everything has been copied.
     fn is_whole(&self, file: File, known: Sizes) -> bool {
         !self.rotated && known.of(file) == Some(self.n_bytes)
     }
@@ -221,15 +222,15 @@ async fn copy(place: &Place, file: File, mut sizes: watch::Receiver<Sizes>) -> a
     }
 }
 
-/// How one reading ended.
+/// The result of one attempt to read a file.
 enum Ended {
     /// Everything was copied, as far as the agent or `sizes` know.
     Whole,
-    /// Read on from where it stopped.
+    /// The read failed and can be resumed from where it stopped.
     Broken(SandboxError),
 }
 
-/// Copies from where `copied` is on until the end of the file or of the connection.
+/// Copies from the position in `copied` until the file or the connection ends.
 async fn follow(
     place: &Place,
     file: File,
@@ -270,12 +271,12 @@ impl File {
         }
     }
 
-    /// Writes to our own file of this name. A reader that is slow holds the copying back, and so
-    /// the agent, but neither signals nor the master's heartbeats.
+    /// Writes to this process's stream of the same name. A slow reader applies backpressure to the
+    /// copy and thus the agent, but delays neither signals nor the master's heartbeats.
     async fn write(self, piece: Bytes) -> anyhow::Result<()> {
         let (done, written) = oneshot::channel();
-        // A thread that nobody waits for: a reader that never reads must not keep us from ending,
-        // as a thread of the runtime would.
+        // Use a detached thread: with a runtime thread, a reader that never reads would prevent the
+        // process from exiting.
         std::thread::spawn(move || {
             let result = match self {
                 Self::Stdout => output::bytes(&piece),
@@ -284,7 +285,7 @@ impl File {
                     Ok(())
                 }
             };
-            // Nobody listens when the copying was called off.
+            // There is no receiver if the copy was cancelled.
             let _ = done.send(result);
         });
         written.await.context("the writing thread failed")?

@@ -8,10 +8,10 @@ use super::Args;
 use crate::exit::Failure;
 use crate::values::variables;
 
-/// What is to run, and which ports lead to it.
+/// Builds the task and its published ports from the arguments.
 ///
 /// # Errors
-/// What cannot be, and what to write instead.
+/// Fails on invalid arguments, with a suggested fix.
 pub(super) fn read(args: Args) -> Result<(Task, Vec<Published>), Failure> {
     let name = match args.name {
         Some(name) => name,
@@ -38,7 +38,7 @@ pub(super) fn read(args: Args) -> Result<(Task, Vec<Published>), Failure> {
     if args.interactive
         && let Ok(kind) = std::env::var("TERM")
     {
-        // As with `allot task exec`: it is this terminal that the command talks to.
+        // As with `allot task exec`, the command uses the local terminal.
         env.entry("TERM".to_owned()).or_insert(kind);
     }
     let resources = Resources::cpus_mem(args.cpus, args.mem);
@@ -53,7 +53,7 @@ pub(super) fn read(args: Args) -> Result<(Task, Vec<Published>), Failure> {
     Ok((task, ports))
 }
 
-/// What the program is called, or the image that names it.
+/// The default task name: the name of the program, or else of the image.
 fn short_name(program: Option<&String>, image: Option<&str>) -> String {
     let last = |path: &str| path.rsplit('/').next().unwrap_or_default().to_owned();
     match (program, image) {

@@ -1,4 +1,4 @@
-//! Somebody at the command's terminal: `allot run -it`.
+//! The interactive terminal session of `allot run -it`.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -9,23 +9,23 @@ use super::note;
 use crate::exit;
 use crate::task_io::{Left, at_terminal};
 
-/// Between two tries to get back to a terminal whose agent was lost.
+/// The delay before reattaching after the connection to the agent was lost.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// What a shell reports of a program whose terminal was closed.
+/// The exit status that a shell reports for a program whose terminal was closed.
 const HUNG_UP: u8 = 128 + 1;
 
-/// Whether what is typed here goes to the command.
+/// The state of the attachment that forwards local input to the command.
 pub(super) enum Typing {
-    /// It does not: nobody asked for it, or there is no terminal any more.
+    /// Not attached: it was not requested, or the terminal no longer exists.
     No,
-    /// As soon as the command runs; for the second time, where `again`.
+    /// Attach as soon as the command runs. `again` marks a reattachment.
     Wanted { again: bool },
-    /// Now.
+    /// Attached.
     Now(
         Pin<Box<dyn Future<Output = anyhow::Result<Option<Left>>>>>,
         bool,
     ),
-    /// Not any more; what the command said was shown.
+    /// The attachment has ended, and the command's output was shown.
     Over,
 }
 
@@ -38,17 +38,18 @@ impl Typing {
         }
     }
 
-    /// Whether what the command says is shown here and need not be copied.
+    /// Whether the attachment shows the command's output, so that it need not be copied.
     pub(super) const fn shows(&self) -> bool {
         !matches!(self, Self::No)
     }
 
-    /// Whether the connection to the terminal broke, and is about to be made again.
+    /// Whether the connection to the terminal broke and is about to be retried.
     pub(super) const fn is_retrying(&self) -> bool {
         matches!(self, Self::Wanted { again: true })
     }
 
-    /// The command runs: sits down at its terminal, unless somebody does or nobody wants to.
+    /// Attaches to the running command's terminal, unless it is already attached or no attachment
+    /// is wanted.
     pub(super) fn begin(&mut self, agent_url: &str, start: AttachStart) {
         let Self::Wanted { again } = *self else {
             return;
@@ -67,10 +68,10 @@ impl Typing {
         *self = Self::Now(Box::pin(person), again);
     }
 
-    /// Waits until nobody sits there any more; the exit code when our own terminal was closed.
+    /// Waits until the attachment ends. Returns an exit code if the local terminal was closed.
     ///
     /// # Errors
-    /// When nobody reads what we print.
+    /// Fails if the reader of this process's output has closed the pipe.
     pub(super) async fn left(&mut self) -> anyhow::Result<Option<u8>> {
         let Self::Now(person, again) = self else {
             return std::future::pending().await;
@@ -78,7 +79,7 @@ impl Typing {
         let again = *again;
         let left = person.await;
         *self = match &left {
-            // It has none any more, and what it said is in its files.
+            // The command no longer has a terminal, and its output is in its files.
             Ok(None) if !again => Self::No,
             Ok(_) => Self::Over,
             Err(error) if exit::is_closed_pipe(error) => Self::Over,
@@ -99,12 +100,12 @@ impl Typing {
         }
     }
 
-    /// The command has ended: waits for its last words, but not for ever.
+    /// Waits for the remaining output of the ended command, up to a timeout.
     pub(super) async fn finish(&mut self, patience: Duration) -> anyhow::Result<()> {
         if matches!(self, Self::Now(..)) {
             match tokio::time::timeout(patience, self.left()).await {
                 Ok(left) => drop(left?),
-                // The terminal becomes as it was when this is dropped.
+                // Dropping the attachment restores the local terminal.
                 Err(_) => *self = Self::Over,
             }
         }

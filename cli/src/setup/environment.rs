@@ -60,7 +60,7 @@ impl EnvironmentFile {
         self.0.join("\n") + "\n"
     }
 
-    /// The last assignment counts.
+    /// The index of the variable's last assignment, which is the effective one.
     fn position(&self, variable: &str) -> Option<usize> {
         (self.0.iter()).rposition(|it| {
             it.split_once('=')

@@ -14,10 +14,10 @@ use crate::exit::Failure;
 use crate::files;
 use crate::output::{self, Format};
 
-/// How often it says how far it is where there is no terminal.
+/// The interval between progress lines when there is no terminal.
 const SAID_EVERY: Duration = Duration::from_secs(10);
 
-/// Plays the scenario and prints its report; with `svg` draws it there.
+/// Runs the scenario and prints its report. Writes a chart to `svg` if it is given.
 pub(super) fn run(
     ctx: &Context,
     file: &Path,

@@ -25,8 +25,8 @@ use crate::output::{self, Cell, Format, Row, Tone};
 /// How many failing seeds are shrunk before they are shown.
 const SHRUNK_MAX: usize = 5;
 
-/// How often a search says how far it is where there is no terminal: a night of seeds is a
-/// thousand lines.
+/// The interval between progress lines when there is no terminal. An overnight search prints about
+/// a thousand.
 const SAID_EVERY: Duration = Duration::from_secs(30);
 
 /// Arguments of `allot sim`.
@@ -87,7 +87,7 @@ pub(crate) fn run(ctx: &Context, args: &Args) -> anyhow::Result<ExitCode> {
     match (seeds.clone(), seed) {
         (Some(range), _) => search(ctx, range, *jobs, *trace),
         (None, Some(seed)) => {
-            // One seed is run to be seen again: make sure that it is the same every time.
+            // A single seed is run to reproduce something, so verify that it is deterministic.
             allotment_sim::replay(*seed, &Scenario::default())?;
             search(ctx, one(*seed), None, *trace)
         }
@@ -95,7 +95,8 @@ pub(crate) fn run(ctx: &Context, args: &Args) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Says what a seed breaks; the first few in few words, which takes some more runs each.
+/// Reports the invariant that a seed violates. The first few failures are shrunk, which takes extra
+/// runs.
 fn explain(seed: u64, scenario: &Scenario, n_broken: usize) {
     if let Err(divergence) = allotment_sim::replay(seed, scenario) {
         output::complain(&divergence.to_string());
@@ -169,7 +170,8 @@ fn search(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Runs the seeds, so many at once; `heard` gets each report as it comes, in no order.
+/// Runs the seeds on `jobs` threads. The callback receives each report as it completes, in no
+/// particular order.
 fn simulate(
     seeds: Range<u64>,
     jobs: Option<NonZeroUsize>,
@@ -180,7 +182,8 @@ fn simulate(
     let cores = || std::thread::available_parallelism().ok();
     let threads = jobs.or_else(cores).map_or(1, NonZeroUsize::get);
     std::thread::scope(|scope| {
-        // Unbounded, but no longer than the seeds: the reader only prints.
+        // The channel is unbounded but holds at most one report per seed, and the receiver only
+        // prints.
         let (sender, reports) = mpsc::channel();
         for _ in 0..threads {
             let (sender, next) = (sender.clone(), &next);
@@ -198,7 +201,7 @@ fn simulate(
     })
 }
 
-/// How far a search is, in words.
+/// Formats the progress of a search.
 #[expect(clippy::cast_precision_loss, reason = "for people")]
 fn so_far(first: u64, n_done: u64, total: u64, n_broken: usize, elapsed: Duration) -> String {
     format!(
@@ -220,7 +223,7 @@ fn summary(rows: &[SeedRow]) -> String {
     )
 }
 
-/// One seed, for programs.
+/// The machine-readable result of one seed.
 #[derive(Debug, Serialize)]
 struct SeedRow {
     seed: u64,
@@ -266,7 +269,7 @@ impl Row for SeedRow {
     }
 }
 
-/// `A..B` without B, as in Rust; or one seed.
+/// Parses `A..B`, excluding B as in Rust, or a single seed.
 fn seeds(text: &str) -> Result<Range<u64>, String> {
     let number = |part: &str| {
         part.parse::<u64>()

@@ -1,5 +1,5 @@
-//! How far a long simulation is: a bar on a terminal, now and then a line on anything else, so
-//! that a run whose output is kept in a file is not silent until it is cut off.
+//! Progress of a long simulation: a bar on a terminal, otherwise periodic lines, so that a run
+//! redirected to a file shows progress before it is interrupted.
 
 use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use crate::clock;
 use crate::output;
 
-/// Shows on stderr how far a run is.
+/// Shows the progress of a run on stderr.
 #[derive(Debug)]
 pub(super) struct Progress {
     /// Draws nothing when stderr is no terminal.
@@ -25,8 +25,8 @@ struct Lines {
 }
 
 impl Progress {
-    /// Of a run with so many parts; `style` draws its bar, lines come every `every`, the first
-    /// after that time.
+    /// Creates the display for a run of `parts` steps. `style` is the bar's style. Lines are
+    /// printed at the interval `every`, the first after one interval.
     pub(super) fn new(parts: u64, style: ProgressStyle, every: Duration) -> Self {
         let begun = clock::now();
         let last = begun;
@@ -37,7 +37,7 @@ impl Progress {
         }
     }
 
-    /// So much is done; `line` says it to people, given for how long the run goes on.
+    /// Sets the progress to `part`. `line` formats the message from the elapsed time.
     pub(super) fn at(&mut self, part: u64, line: impl Fn(Duration) -> String) {
         let now = clock::now();
         let elapsed = now.duration_since(self.begun);
@@ -53,12 +53,12 @@ impl Progress {
         }
     }
 
-    /// Prints something else meanwhile.
+    /// Hides the bar while `print` runs.
     pub(super) fn suspend(&self, print: impl FnOnce()) {
         self.bar.suspend(print);
     }
 
-    /// The run is over.
+    /// Clears the bar at the end of the run.
     pub(super) fn finish(self) {
         self.bar.finish_and_clear();
     }

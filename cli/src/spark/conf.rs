@@ -1,7 +1,8 @@
-//! `allot spark conf`: the folder that points an unmodified Spark at the cluster.
+//! `allot spark conf`: generates the configuration directory that points an unmodified Spark at the
+//! cluster.
 //!
-//! Each file has a line below which its user's own text is kept. What is secret lies in a folder
-//! below, since Spark sends the files at the top to all executors.
+//! Each file has a marker line below which the user's own text is preserved. Secrets are stored in
+//! a subdirectory, since Spark sends the top-level files to all executors.
 
 use std::io::{ErrorKind, Write as _};
 use std::net::{IpAddr, Ipv4Addr};
@@ -67,7 +68,7 @@ pub(super) async fn run(ctx: &Context, args: &Args) -> anyhow::Result<()> {
     let folder = match &args.dir {
         Some(folder) => std::path::absolute(folder)?,
         None => {
-            // It is on Java's class path, where a colon would end it.
+            // The directory is on Java's class path, where a colon is a separator.
             let cluster = ctx
                 .masters
                 .first()
@@ -131,7 +132,7 @@ fn storage(shared: Option<&str>) -> String {
         + &property("spark.kubernetes.file.upload.path", &url)
 }
 
-/// Writes what Spark shows a secured cluster, and returns the settings that name it.
+/// Writes Spark's credentials for a secured cluster, and returns the settings that refer to them.
 fn credentials(folder: &Path, site: &Site) -> anyhow::Result<String> {
     if site.authorities.is_none() {
         return Ok(String::new());
@@ -160,7 +161,7 @@ fn credentials(folder: &Path, site: &Site) -> anyhow::Result<String> {
     Ok(text)
 }
 
-/// The driver's address stands here because cluster mode refuses `spark.driver.host`.
+/// The driver's address is set in the environment because cluster mode rejects `spark.driver.host`.
 fn environment(host: IpAddr) -> String {
     format!(
         "export SPARK_LOCAL_IP=\"${{SPARK_LOCAL_IP:-{host}}}\"\n\
@@ -170,7 +171,7 @@ fn environment(host: IpAddr) -> String {
     )
 }
 
-/// This machine's address on the way to `place`.
+/// The local address used to connect to the given server.
 async fn own_address(place: &str) -> anyhow::Result<IpAddr> {
     let stream = tokio::net::TcpStream::connect(place).await;
     let stream = stream.with_context(|| {
@@ -192,7 +193,7 @@ async fn own_address(place: &str) -> anyhow::Result<IpAddr> {
     Ok(Ipv4Addr::LOCALHOST.into())
 }
 
-/// One line of Java's properties.
+/// Formats one line of a Java properties file.
 fn property(name: &str, value: &str) -> String {
     let value = value
         .replace('\\', "\\\\")
@@ -201,7 +202,7 @@ fn property(name: &str, value: &str) -> String {
     format!("{name} {value}\n")
 }
 
-/// Writes our part of a file anew, and keeps its user's.
+/// Regenerates the managed section of a file and preserves the user's section.
 fn rewrite(file: &Path, ours: &str) -> anyhow::Result<()> {
     let before = match std::fs::read(file) {
         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
@@ -215,7 +216,7 @@ fn rewrite(file: &Path, ours: &str) -> anyhow::Result<()> {
 fn merged(ours: &str, before: &str) -> String {
     let own = before.split_once(MARK).map_or(before, |(_, own)| own);
     let own = own.trim_start().lines().map(|line| {
-        // A file that comes from another cluster would lead back there.
+        // A file copied from another cluster would otherwise still point at that cluster.
         let is_master =
             line.trim_start().split([' ', '\t', '=', ':']).next() == Some("spark.master");
         format!("{}{line}\n", if is_master { "# " } else { "" })
@@ -223,7 +224,8 @@ fn merged(ours: &str, before: &str) -> String {
     format!("{HEAD}\n{ours}\n{MARK}\n{}", own.collect::<String>())
 }
 
-/// Whole or not at all, as a driver may be starting. A new file is for its owner alone.
+/// Writes the file atomically, as a driver may be starting. A new file is accessible only to its
+/// owner.
 fn write(file: &Path, text: &str) -> anyhow::Result<()> {
     let writing = || {
         let mut new = tempfile::NamedTempFile::new_in(file.parent().unwrap_or(file))?;

@@ -14,7 +14,7 @@ use crate::{clock, components, output};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Long enough for a failover or a restart of the framework.
 const OUTAGE_MAX: Duration = Duration::from_secs(120);
-/// What a shell reports after SIGTERM.
+/// The exit status that a shell reports after SIGTERM.
 const KILLED: u8 = 128 + 15;
 
 #[derive(Debug, clap::Args)]

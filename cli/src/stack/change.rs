@@ -1,4 +1,4 @@
-//! `allot stack apply`, `rollback` and `rm`: lock, plan, ask, perform.
+//! `allot stack apply`, `rollback` and `rm`: lock the stack, plan, confirm and apply.
 
 use std::io::IsTerminal as _;
 
@@ -20,7 +20,7 @@ use crate::output::{self, Format};
 
 const REJECTED: &str = "nothing was changed, because the plan cannot be applied";
 
-/// What `rollback` and `rm` ask for.
+/// The state that `rollback` or `rm` returns the stack to.
 #[derive(Clone, Copy)]
 pub(super) enum Target {
     Revision(Option<u32>),
@@ -182,7 +182,7 @@ async fn perform(
     )
 }
 
-/// Asks on a terminal before something is deleted or replaced.
+/// On a terminal, asks for confirmation before a resource is deleted or replaced.
 async fn is_confirmed(plan: &Plan) -> bool {
     let mut steps = plan.steps.iter().filter(|step| step.kind != Kind::Job);
     if !steps.any(|step| matches!(step.action, Action::Delete | Action::Replace))
@@ -193,7 +193,7 @@ async fn is_confirmed(plan: &Plan) -> bool {
     }
     output::error_bytes(b"Continue? [y/N] ");
     let (sender, answer) = tokio::sync::oneshot::channel();
-    // Not the runtime's thread for blocking work, for which Ctrl-C would have to wait.
+    // Not on the runtime's blocking pool, because Ctrl-C would then wait for the read.
     std::thread::spawn(move || sender.send(std::io::stdin().lines().next().and_then(Result::ok)));
     let answer = answer.await.ok().flatten().unwrap_or_default();
     matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes")

@@ -58,7 +58,7 @@ pub(super) struct Loaded {
     pub(super) files: Files,
 }
 
-/// What the reader has to say.
+/// The findings from reading a template.
 #[derive(Default)]
 pub(super) struct Report {
     pub(super) findings: Vec<Finding>,
@@ -101,7 +101,7 @@ fn listed<'a>(what: &str, findings: impl IntoIterator<Item = &'a Finding>) -> Fa
     Failure::Usage(format!("{what}:{lines}"))
 }
 
-/// The value may be a secret, so the error does not repeat it.
+/// Splits `NAME=VALUE`. The value may be a secret, so the error omits it.
 fn pair<'a>(flag: &str, text: &'a str) -> Result<(&'a str, &'a str), Failure> {
     let pair = text.split_once('=').filter(|(name, _)| !name.is_empty());
     pair.ok_or_else(|| {
@@ -218,7 +218,8 @@ impl Args {
         })
     }
 
-    /// The caller. Without a cluster, the template's own errors are more useful than that one.
+    /// Finds the caller. If that fails, errors in the template are reported first, because they are
+    /// more useful.
     pub(super) async fn identity(&self, ctx: &Context, text: &str) -> anyhow::Result<Identity> {
         Identity::find(ctx).await.or_else(|error| {
             self.load(text, &self.name(), true, BTreeMap::new())?;

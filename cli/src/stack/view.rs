@@ -1,4 +1,4 @@
-//! Plans, results and stacks, for people and for programs.
+//! Renders plans, results and stacks as text, JSON or YAML.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +39,7 @@ fn word(value: impl Serialize) -> String {
     json!(value).as_str().unwrap_or_default().replace('_', " ")
 }
 
-/// Each line stays one line, whatever a template or a server has put into it.
+/// Joins lines, escaping control characters from templates or servers so that each stays one line.
 fn text(lines: impl IntoIterator<Item = String>) -> String {
     lines
         .into_iter()
@@ -314,7 +314,7 @@ pub(super) async fn show(ctx: &Context, name: &StackName) -> anyhow::Result<()> 
         .await?;
     let head = run.state.head.clone().ok_or_else(|| not_found(&name))?;
     let revision = run.state.current().cloned().unwrap_or_default();
-    // The way back to what was last applied is the drift.
+    // The drift is the plan that would restore the last applied state.
     let applied = run
         .state
         .records

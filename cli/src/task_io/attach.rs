@@ -1,5 +1,5 @@
-//! `allot task attach`: what a task says from now on, its terminal where it has one, and how it
-//! ends.
+//! `allot task attach`: streams a task's new output, connects to its terminal if it has one, and
+//! reports its exit status.
 
 use std::io::{IsTerminal as _, Read as _};
 
@@ -40,10 +40,11 @@ pub(crate) struct Args {
     pub(crate) task: String,
 }
 
-/// The keys that leave the task alone: Ctrl-P and Ctrl-Q.
+/// The detach key sequence: Ctrl-P, Ctrl-Q.
 const DETACH: [u8; 2] = [0x10, 0x11];
 
-/// Copies its output, and to its terminal what is typed, until it ends; the exit code.
+/// Copies the task's output and forwards input to its terminal until it ends. Returns the exit
+/// code.
 pub(crate) async fn run(ctx: &Context, task: &TaskView) -> anyhow::Result<u8> {
     let start = AttachStart {
         framework_id: task.framework_id.clone(),
@@ -67,19 +68,19 @@ pub(crate) async fn run(ctx: &Context, task: &TaskView) -> anyhow::Result<u8> {
     }
 }
 
-/// Why somebody is at a task's terminal no more.
+/// The reason why an attachment to a task's terminal ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Left {
-    /// The task has ended, and all that it said was shown.
+    /// The task ended, and all of its output was shown.
     Ended,
-    /// They typed the keys that leave it alone.
+    /// The user typed the detach keys.
     Alone,
-    /// A signal ended us; the exit code that tells of it.
+    /// A signal stopped this process. Holds the corresponding exit code.
     Signal(u8),
 }
 
-/// Types what is typed here to the terminal of the task that `start` names, and shows what that
-/// says; `None` when it has no terminal, or has ended before.
+/// Forwards local input to the terminal of the task that `start` names, and shows its output.
+/// Returns `None` if the task has no terminal or has already ended.
 pub(crate) async fn at_terminal(
     agent_url: &str,
     start: AttachStart,
@@ -99,7 +100,7 @@ pub(crate) async fn at_terminal(
         .await;
     let outputs = match answer {
         Ok(answer) => answer.into_inner(),
-        // No terminal, or it does not run; or an agent that knows nothing of terminals.
+        // The task has no terminal or is not running, or the agent does not support terminals.
         Err(status)
             if matches!(
                 status.code(),
@@ -124,7 +125,8 @@ pub(crate) async fn at_terminal(
             code = signals.ended() => return Ok(Some(Left::Signal(code))),
             Some(()) = resized.recv() => say(&inputs, Input::Window(terminal::window())).await,
             () = tokio::time::sleep(HEARTBEAT) => {
-                // Whoever does not take it has our input to take first, and knows by that.
+                // If the queue is full, the pending input already shows the agent that this client
+                // is alive.
                 let input = Some(Input::Heartbeat(Heartbeat {}));
                 let _ = inputs.try_send(ExecInput { input });
             }
@@ -139,20 +141,20 @@ pub(crate) async fn at_terminal(
     Ok(Some(Left::Ended))
 }
 
-/// Writes what comes until the task has ended.
+/// Writes the task's output until the task ends.
 async fn show(mut outputs: Streaming<ExecOutput>, writer: Writer) -> Result<(), tonic::Status> {
     while let Some(message) = outputs.message().await? {
         if let Some(Output::Stdout(bytes)) = message.output
             && !writer.write(To::Stdout, bytes).await
         {
-            // What that means is said by the writer.
+            // The writer reports the error.
             std::future::pending().await
         }
     }
     Ok(())
 }
 
-/// Reads standard input in a thread of its own, which ends with this process at the latest.
+/// Forwards standard input from a dedicated thread, which ends with this process at the latest.
 fn pass_keys_on(inputs: mpsc::Sender<ExecInput>, detach: oneshot::Sender<()>) {
     std::thread::spawn(move || {
         let mut stdin = std::io::stdin().lock();
@@ -162,7 +164,7 @@ fn pass_keys_on(inputs: mpsc::Sender<ExecInput>, detach: oneshot::Sender<()>) {
             let typed = match stdin.read(&mut buffer) {
                 Ok(n) if n > 0 => keys.of(buffer.get(..n).unwrap_or_default()),
                 Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
-                // Nobody types any more: it is still looked at.
+                // Input has ended, but output is still shown.
                 Ok(_) | Err(_) => return,
             };
             let Some(typed) = typed else {
@@ -177,15 +179,15 @@ fn pass_keys_on(inputs: mpsc::Sender<ExecInput>, detach: oneshot::Sender<()>) {
     });
 }
 
-/// Finds the keys that detach among others.
+/// Detects the detach sequence in the input.
 #[derive(Debug, Default)]
 struct Keys {
-    /// The first of them was typed, and is passed on unless the second follows.
+    /// Whether the first detach key is pending. It is forwarded unless the second follows.
     first: bool,
 }
 
 impl Keys {
-    /// What is to be passed on; `None` to detach.
+    /// Returns the bytes to forward, or `None` to detach.
     fn of(&mut self, typed: &[u8]) -> Option<Vec<u8>> {
         let [first, second] = DETACH;
         let mut passed = Vec::with_capacity(typed.len() + 1);
@@ -228,7 +230,7 @@ async fn copy_files(ctx: &Context, task: &TaskView) -> anyhow::Result<u8> {
     tokio::select! {
         result = &mut written => result.unwrap_or(Ok(()))?,
         code = signals.ended() => return Ok(code),
-        // The task has ended; the master hears of it in its time.
+        // The task has ended, but the master may not have received the update yet.
     }
     tokio::select! {
         code = how_it_ended(ctx, task) => code,
@@ -263,7 +265,7 @@ impl Place {
         }
     }
 
-    /// Where stdout and stderr end now.
+    /// The current end positions of stdout and stderr.
     async fn ends(&self, sandbox: &Sandbox) -> anyhow::Result<(Position, Position)> {
         let listed = sandbox.list(&self.framework, &self.task, "").await;
         let files = listed.map_err(|error| self.failed(error))?;
@@ -277,7 +279,7 @@ impl Place {
         Ok((end("stdout"), end("stderr")))
     }
 
-    /// Copies a file from a position on until the task has ended.
+    /// Copies a file, starting at `from`, until the task ends.
     async fn copy(
         &self,
         sandbox: &Sandbox,
@@ -300,7 +302,7 @@ impl Place {
     }
 }
 
-/// Asks the master until it knows that the task has ended.
+/// Polls the master until it reports that the task has ended, and returns the exit code.
 async fn how_it_ended(ctx: &Context, task: &TaskView) -> anyhow::Result<u8> {
     const PAUSE: std::time::Duration = std::time::Duration::from_millis(50);
     loop {

@@ -1,4 +1,4 @@
-//! `allot task exec`: one more program in a task's container, as if it ran here.
+//! `allot task exec`: runs an additional program in a task's container, as if it ran locally.
 
 use std::io::Read as _;
 use std::time::Duration;
@@ -21,9 +21,9 @@ use super::writer::{self, To, Writer};
 use crate::exit::Failure;
 use crate::rpc::{self, Peer};
 
-/// How often the agent hears that we are still here.
+/// The interval between heartbeats to the agent.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(10);
-/// Pieces of input that wait for the connection.
+/// The number of input messages that may be queued for the connection.
 pub(super) const INPUTS_WAITING: usize = 8;
 
 /// What to run and how.
@@ -56,7 +56,7 @@ pub(crate) struct Args {
     command: Vec<String>,
 }
 
-/// Runs it; the exit code.
+/// Runs the program and returns its exit code.
 pub(crate) async fn run(task: &TaskView, args: Args) -> anyhow::Result<u8> {
     let (interactive, tty) = (args.interactive, args.tty);
     let start = ExecStart {
@@ -99,7 +99,8 @@ pub(crate) async fn run(task: &TaskView, args: Args) -> anyhow::Result<u8> {
                     say(&inputs, Input::Window(terminal::window())).await;
                 }
                 () = tokio::time::sleep(HEARTBEAT) => {
-                    // Whoever does not take it has our input to take first, and knows by that.
+                    // If the queue is full, the pending input already shows the agent that this
+                    // client is alive.
                     let heartbeat = ExecInput { input: Some(Input::Heartbeat(Heartbeat {})) };
                     let _ = inputs.try_send(heartbeat);
                 }
@@ -107,7 +108,8 @@ pub(crate) async fn run(task: &TaskView, args: Args) -> anyhow::Result<u8> {
             }
         }
     };
-    // All that came is written before the code is told; a signal does not wait for readers.
+    // Flush all received output before returning the exit code. A signal does not wait for slow
+    // readers.
     let ended = match ended {
         Ok(code) => tokio::select! {
             result = &mut written => result.unwrap_or(Ok(())).map(|()| code),
@@ -119,7 +121,7 @@ pub(crate) async fn run(task: &TaskView, args: Args) -> anyhow::Result<u8> {
     ended
 }
 
-/// Why writing ended before the command did.
+/// The error to report when the writer stopped before the command ended.
 pub(super) fn closed(
     result: Result<anyhow::Result<()>, tokio::sync::oneshot::error::RecvError>,
 ) -> anyhow::Error {
@@ -131,11 +133,11 @@ pub(super) fn closed(
 
 pub(super) async fn say(inputs: &mpsc::Sender<ExecInput>, input: Input) {
     let input = Some(input);
-    // A call that has ended takes no more, and says itself how it ended.
+    // A finished call accepts no more input; its response stream reports how it ended.
     let _ = inputs.send(ExecInput { input }).await;
 }
 
-/// Writes what comes until the program has ended; how.
+/// Writes the program's output until it exits, and returns its exit status.
 async fn copy(
     mut outputs: Streaming<ExecOutput>,
     writer: Writer,
@@ -148,7 +150,7 @@ async fn copy(
             Some(Output::Started(_)) | None => continue,
         };
         if !writer.write(to, bytes).await {
-            // What that means is said by the writer.
+            // The writer reports the error.
             std::future::pending().await
         }
     }
@@ -157,7 +159,7 @@ async fn copy(
     ))
 }
 
-/// As a shell counts.
+/// The exit code as a shell would report it.
 fn code(exited: ExecExited) -> u8 {
     let code = match (exited.code, exited.signal) {
         (Some(code), _) => code,
@@ -166,7 +168,7 @@ fn code(exited: ExecExited) -> u8 {
     u8::try_from(code).unwrap_or(1)
 }
 
-/// Reads standard input in a thread of its own, which ends with this process at the latest.
+/// Forwards standard input from a dedicated thread, which ends with this process at the latest.
 fn pass_stdin_on(inputs: mpsc::Sender<ExecInput>) {
     std::thread::spawn(move || {
         let mut stdin = std::io::stdin().lock();
@@ -189,7 +191,7 @@ fn pass_stdin_on(inputs: mpsc::Sender<ExecInput>) {
     });
 }
 
-/// The variables that were asked for, and with a terminal what kind it is.
+/// The requested variables, plus `TERM` if a terminal is allocated.
 fn environment(asked: Vec<String>, tty: bool) -> Result<Vec<EnvironmentVariable>, Failure> {
     let mut set = Vec::new();
     if tty && let Ok(kind) = std::env::var("TERM") {
@@ -214,7 +216,7 @@ fn environment(asked: Vec<String>, tty: bool) -> Result<Vec<EnvironmentVariable>
         .collect())
 }
 
-/// Signals that end us.
+/// The signals that terminate this command.
 #[derive(Debug)]
 pub(super) struct Signals {
     ends: [(u8, tokio::signal::unix::Signal); 3],
@@ -231,7 +233,7 @@ impl Signals {
         })
     }
 
-    /// Waits for a signal that ends us; the exit code that tells of it.
+    /// Waits for a terminating signal and returns the corresponding exit code.
     pub(super) async fn ended(&mut self) -> u8 {
         let [(hangup, first), (interrupt, second), (terminate, third)] = &mut self.ends;
         let number = tokio::select! {

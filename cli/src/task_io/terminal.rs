@@ -5,18 +5,18 @@ use std::io::{IsTerminal as _, stderr, stdin, stdout};
 use allotment_proto::allot::WindowSize;
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 
-/// What programs expect of a window that nobody can measure.
+/// The conventional window size, used if the real one cannot be determined.
 const DEFAULT: WindowSize = WindowSize {
     rows: 24,
     columns: 80,
 };
 
-/// A terminal that passes every key on. It becomes as it was when this is dropped.
+/// Keeps the terminal in raw mode, and restores the previous mode when dropped.
 #[derive(Debug)]
 pub(crate) struct RawMode(Termios);
 
 impl RawMode {
-    /// Makes standard input raw; `None` when it is no terminal.
+    /// Puts standard input in raw mode. Returns `None` if it is not a terminal.
     pub(crate) fn begin() -> anyhow::Result<Option<Self>> {
         if !stdin().is_terminal() {
             return Ok(None);
@@ -31,12 +31,12 @@ impl RawMode {
 
 impl Drop for RawMode {
     fn drop(&mut self) {
-        // Only a terminal that is gone refuses.
+        // This fails only if the terminal has been closed.
         let _ = tcsetattr(stdin(), OptionalActions::Now, &self.0);
     }
 }
 
-/// The size of the window, as the first of our streams that is a terminal knows it.
+/// The window size of the first standard stream that is a terminal.
 pub(crate) fn window() -> WindowSize {
     let size = tcgetwinsize(stdout())
         .or_else(|_| tcgetwinsize(stdin()))

@@ -1,27 +1,29 @@
-//! Writes what a task says to our own stdout and stderr, from a thread that nobody waits for:
-//! a reader that never reads holds back the task, but neither signals nor heartbeats nor our end.
+//! Writes a task's output to this process's stdout and stderr from a detached thread.
+//!
+//! A reader that never reads blocks the task, but delays neither signals, heartbeats nor this
+//! process's exit.
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use crate::output;
 
-/// Where to.
+/// The destination stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum To {
     Stdout,
     Stderr,
 }
 
-/// Pieces on their way.
+/// Queues chunks for the writer thread.
 #[derive(Debug, Clone)]
 pub(super) struct Writer(mpsc::Sender<(To, Bytes)>);
 
-/// Tells when everything was written, or that nobody reads any more.
+/// Resolves when everything has been written, or when the reader has closed the pipe.
 pub(super) type Written = tokio::sync::oneshot::Receiver<anyhow::Result<()>>;
 
-/// Begins; what is written is all there once the last writer is dropped and the second half says
-/// so.
+/// Starts the writer thread. All output is written once the last writer is dropped and the returned
+/// receiver resolves.
 pub(super) fn start() -> (Writer, Written) {
     let (pieces, mut queue) = mpsc::channel::<(To, Bytes)>(1);
     let (done, written) = tokio::sync::oneshot::channel();
@@ -37,14 +39,14 @@ pub(super) fn start() -> (Writer, Written) {
             }
         }
         drop(queue);
-        // Nobody asks when something else ended the command first.
+        // There is no receiver if the command has already ended for another reason.
         let _ = done.send(result);
     });
     (Writer(pieces), written)
 }
 
 impl Writer {
-    /// Hands a piece over; false when nobody reads any more.
+    /// Queues a chunk. Returns false if the reader has closed the pipe.
     pub(super) async fn write(&self, to: To, piece: Bytes) -> bool {
         self.0.send((to, piece)).await.is_ok()
     }

@@ -15,7 +15,8 @@ const POINTER: &str = "> ";
 const LIST_KEYS: &str =
     "Enter log  s shell  / find  t tasks  x ended  a agents  f shares  w why  q quit";
 const TASK_KEYS: &str = "l stdout  e stderr  ↑↓ scroll  s shell  Esc back  q quit";
-/// The lines that a long head leaves: a blank one, the header, two rows, the status and the keys.
+/// The minimum number of lines below the summary: a blank one, the header, two rows, the status and
+/// the keys.
 const BELOW_HEAD_MIN: u16 = 6;
 
 pub(super) fn draw(frame: &mut Frame<'_>, place: &Place, known: &Known, trouble: &str) {
@@ -81,7 +82,7 @@ fn table(frame: &mut Frame<'_>, area: Rect, place: &Place, body: &Body) {
     frame.render_stateful_widget(table, area, &mut state);
 }
 
-/// Ends in an ellipsis if it is wider than `room`.
+/// Builds a line, truncated with an ellipsis if it is wider than `room`.
 fn line(pieces: &[Piece], mut room: usize) -> Line<'static> {
     let spans = pieces.iter().map(|(text, tone)| {
         let span = Span::styled(

@@ -1,4 +1,5 @@
-//! Keys from the terminal. Nothing reads between two calls, so that a shell can have the keyboard.
+//! Reads keys from the terminal. Nothing is read between calls, so that a shell can take over the
+//! keyboard.
 
 use std::io::{self, stdin};
 use std::os::fd::AsFd as _;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use ratatui::crossterm::event::{self, KeyCode, KeyEvent, KeyModifiers};
 
-/// Less than anybody notices.
+/// The polling interval, short enough to be imperceptible.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,9 +1,9 @@
-//! Where the user of `allot top` is, and where each key leads.
+//! The navigation state of `allot top`, and its transitions on each key.
 
 use super::keys::Key;
 use super::screens::{Known, body, text};
 
-/// Rows that the master sends at a time.
+/// The number of rows that the master sends per page.
 const PAGE: usize = 100;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub(super) enum Screen {
     Agents,
     Frameworks,
     Why,
-    /// With the file that is followed.
+    /// A task, and the name of the file being followed.
     Task(Task, &'static str),
 }
 
@@ -27,16 +27,17 @@ pub(super) enum Screen {
 pub(super) struct Place {
     pub(super) screen: Screen,
     pub(super) search: String,
-    /// Letters go into `search`.
+    /// Whether typed letters are appended to `search`.
     pub(super) searching: bool,
-    /// Tasks that have ended, instead of the live ones.
+    /// Whether to list terminal tasks instead of live ones.
     pub(super) ended: bool,
     pub(super) skip: usize,
-    /// The row of the list; in a task, how many lines back from the end.
+    /// The selected row of a list. On a task screen, the number of lines scrolled back from the
+    /// end.
     pub(super) row: usize,
 }
 
-/// What a key asks of the loop.
+/// The action that the event loop takes after a key.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Deed {
     Draw,
@@ -94,7 +95,7 @@ impl Place {
         }
     }
 
-    /// The task that is shown or pointed at.
+    /// The task that is shown or selected.
     fn task(&self, known: &Known) -> Option<Task> {
         let row = &known.list["rows"][self.row];
         match &self.screen {

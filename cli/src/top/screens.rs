@@ -1,5 +1,5 @@
-//! The content of `allot top`. What others named or wrote passes [`text`], and so tells the terminal
-//! nothing.
+//! The content of the `allot top` screens. Untrusted names and output go through [`text`], so they
+//! cannot inject terminal control sequences.
 
 use console::{measure_text_width, pad_str, strip_ansi_codes};
 use ratatui::layout::Alignment;
@@ -10,7 +10,7 @@ use crate::output::{self, Tone, age, mib, readable, short};
 use crate::view::percent;
 
 const BAR: u32 = 20;
-/// So many concerns stand above the tasks.
+/// The maximum number of items needing attention that are shown above the tasks.
 const CONCERNS: usize = 4;
 const STATE_WIDTH: usize = 12;
 
@@ -27,7 +27,7 @@ pub(super) struct Body {
 #[derive(Debug)]
 pub(super) struct Column {
     title: String,
-    /// `None`: the rest of the line.
+    /// The width, or `None` for the rest of the line.
     pub(super) width: Option<usize>,
     pub(super) alignment: Alignment,
 }
@@ -57,7 +57,7 @@ impl Column {
 }
 
 impl Body {
-    /// Widens the columns of numbers, which must not be cut.
+    /// Widens numeric columns, which must not be truncated.
     fn new(mut columns: Vec<Column>, rows: Vec<Vec<Piece>>) -> Self {
         for row in &rows {
             for (column, (text, _)) in columns.iter_mut().zip(row) {
@@ -77,7 +77,7 @@ impl Body {
     }
 }
 
-/// The master's answers; null where a screen needs none.
+/// The master's responses. Those that the current screen does not need are null.
 #[derive(Debug, Default)]
 pub(super) struct Known {
     pub(super) cluster: Value,
@@ -89,7 +89,7 @@ pub(super) struct Known {
 }
 
 impl Known {
-    /// The first screen, for programs.
+    /// The first screen as JSON.
     pub(super) fn glance(&self) -> Value {
         json!({ "cluster": self.cluster, "attention": self.attention, "tasks": self.list })
     }
@@ -323,7 +323,7 @@ pub(super) fn body(place: &Place, known: &Known) -> Body {
     }
 }
 
-/// Uncut, for a pipe.
+/// Renders the screen without truncation, for a pipe.
 pub(super) fn whole(place: &Place, known: &Known, colours: bool) -> Vec<String> {
     let paint = |text: &str, tone: &Tone| output::paint(text, *tone, colours);
     let line = |pieces: &Vec<Piece>| {

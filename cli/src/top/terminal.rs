@@ -9,7 +9,7 @@ use ratatui::layout::Rect;
 use ratatui::{DefaultTerminal, Frame, Terminal, TerminalOptions, Viewport};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// For a terminal that reports no size.
+/// The screen size used if the terminal reports none.
 const DEFAULT_AREA: Rect = Rect::new(0, 0, 80, 24);
 
 /// The whole terminal, until this is dropped.
@@ -37,7 +37,7 @@ impl FullScreen {
 
 impl Drop for FullScreen {
     fn drop(&mut self) {
-        // Only a terminal that is gone refuses.
+        // This fails only if the terminal has been closed.
         let _ = self.0.show_cursor();
         // Ratatui's panic hook has already restored it, before printing the message.
         if !std::thread::panicking() {

@@ -1,7 +1,7 @@
 //! `allot volume move` and `rm`.
 //!
-//! A move seals the source, copies it, tells the owner, and only then destroys the source. Wherever
-//! it is interrupted, a complete copy exists, and tasks can start on at most one.
+//! A move seals the source, copies it, notifies the owner, and only then destroys the source.
+//! Wherever it is interrupted, a complete copy exists, and tasks can start on at most one.
 
 use allotment_proto::allot::{VolumeRef, VolumeSeal};
 use anyhow::{Context as _, bail};
@@ -78,7 +78,8 @@ pub(super) async fn move_to(ctx: &Context, selector: &Selector, to: &str) -> any
     report(ctx, "moved", &ids(&volumes), host)
 }
 
-/// A framework that is down would go on looking for the volume on the old node.
+/// Fails if the owning framework is down, because it would keep looking for the volume on the old
+/// node.
 fn check_owner_is_known(volume: &Volume) -> anyhow::Result<()> {
     if volume.kind == Kind::Persistent && volume.claims.is_empty() && !volume.is_orphan {
         bail!(
@@ -133,7 +134,7 @@ pub(super) async fn remove(ctx: &Context, selector: &Selector, force: bool) -> a
     let all = Inventory::gather(ctx, None, false).await?;
     let volume = all.select(selector)?;
     let volumes = all.with_siblings(volume);
-    // The orphan of an owner whose own volume is out of reach may be the last copy.
+    // If the owner's own volume is unreachable, the orphan may be the last copy.
     let wanting = all
         .volumes
         .iter()

@@ -1,4 +1,4 @@
-//! `allot app` as people use it: files as editors save them, apps that crash, changes in the way.
+//! `allot app` in real use: files as editors save them, apps that crash, and conflicting changes.
 
 use crate::common::{Process, command, eventually, finish, folder, require_root, text};
 
@@ -30,7 +30,7 @@ fn what_stands_in_the_way_of_an_app_is_told_with_the_way_out() {
         added.stderr
     );
 
-    // Six mistakes, told at once.
+    // Six mistakes, reported together.
     save(
         "six.json",
         br#"{"id": "/Six", "cpus": -1, "mem": "1g", "instances": 1.5, "env": {"A": 1}, "ports": [70000]}"#,
@@ -42,7 +42,7 @@ fn what_stands_in_the_way_of_an_app_is_told_with_the_way_out() {
         assert!(refused.stderr.contains(&line), "{path}: {}", refused.stderr);
     }
 
-    // A lock names the command that overrides it, and that works.
+    // The error about a lock names the command that overrides it, and that command works.
     save(
         "large.json",
         br#"{"id": "/large", "cmd": "sleep 99", "cpus": 9999}"#,
@@ -171,7 +171,7 @@ fn a_compose_file_runs_as_a_group_and_a_change_of_it_is_told_before() {
     let exists = ask(&["app", "add", "--dry-run", "shop.json"]);
     assert_eq!(exists.code, 2, "{}", exists.stdout);
 
-    // Importing again updates the changed app, and keeps the one that the file has lost.
+    // Importing again updates the changed app, and keeps the one that was removed from the file.
     let only_web = r#"
 services:
   web:

@@ -1,5 +1,5 @@
-//! `ARCHITECTURE.md` and the pages under `docs/` name functions, files and folders; here they are
-//! looked up, so that whoever moves or renames one hears which line to mend.
+//! Checks that the functions, files and directories named in `ARCHITECTURE.md` and under `docs/`
+//! exist, so that a move or rename reports the line to update.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ fn page(name: &str) -> String {
     std::fs::read_to_string(root().join(name)).unwrap()
 }
 
-/// What stands between backticks.
+/// The text between backticks.
 fn quoted(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2)
 }
@@ -102,13 +102,13 @@ fn every_path_that_a_page_names_is_there() {
     let mut wrong = Vec::new();
     for name in pages() {
         let text = page(&name);
-        // A block of commands has fences of its own, and paths of whoever types them.
+        // Skip fenced code blocks, whose paths belong to the reader's machine.
         let prose = text.split("```").step_by(2);
         for path in prose.flat_map(quoted) {
             let Some((first, _)) = path.split_once('/') else {
                 continue;
             };
-            // What a build makes is there only after it.
+            // Build outputs exist only after a build.
             let is_ours = !["", "target"].contains(&first)
                 && root().join(first).is_dir()
                 && !path.contains([' ', '*', '{', '<', '$']);

@@ -1,4 +1,4 @@
-//! Wrong input: an exit code that tells the kind, one sentence that tells the rest.
+//! Invalid input: the exit code gives the kind of error, and one sentence gives the details.
 
 use std::net::TcpListener;
 
@@ -76,7 +76,7 @@ fn wrong_flags_are_exit_2() {
         (&["serve", "--dir", "/does/not/exist"], "/does/not/exist"),
         (&["--log-level", "loud!", "node", "list"], "warn"),
     ] {
-        // No folder of the developer's may be touched on the way to the refusal.
+        // The command must not touch the developer's directories before it fails.
         let home = folder();
         let ended = finish(command(args).env("HOME", home.path()));
         assert_eq!(ended.code, 2, "{args:?}: {}", ended.stderr);
@@ -134,7 +134,7 @@ fn a_folder_that_cannot_be_made_is_named() {
     }
 }
 
-/// App files that are wrong, and what the sentence must name.
+/// Invalid app files, and the text that each error must contain.
 const APPS: &[(&str, &str, &str)] = &[
     (
         "cut.json",
@@ -167,7 +167,7 @@ const APPS: &[(&str, &str, &str)] = &[
     ("idle.json", r#"{"id": "/x"}"#, "cmd"),
 ];
 
-/// Submit files that are wrong, and what the sentence must name.
+/// Invalid submit files, and the text that each error must contain.
 const SUBMITS: &[(&str, &str, &str)] = &[
     ("word.sub", "frob\n", "word.sub, line 1"),
     ("none.sub", "queue\n", "executable"),
@@ -221,7 +221,7 @@ fn wrong_files_are_refused_by_name_and_the_cluster_goes_on() {
         assert!(ended.stderr.contains("no-such-file"), "{}", ended.stderr);
     }
     assert!(!ask(&["app", "list", "-o", "json"]).ok().contains("/x"));
-    // Whatever was refused, the cluster still works.
+    // The cluster still works after all the rejected input.
     let ran = ask(&[
         "run",
         "--cpus=0.1",

@@ -1,4 +1,4 @@
-//! HAProxy, told by the event stream where an app's instances are, through a rolling restart.
+//! HAProxy follows an app's instances through a rolling restart, using the event stream.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
@@ -12,7 +12,8 @@ use serde_json::Value;
 
 use crate::common::{Process, command, eventually, finish, folder, get, text};
 
-/// Told to end, an instance serves for some seconds more: until every balancer knows.
+/// After SIGTERM, an instance keeps serving for a few seconds, until every balancer has been
+/// updated.
 const APP: &str = r#"{
   "id": "/web", "instances": 2, "cpus": 0.1, "mem": 64, "taskKillGracePeriodSeconds": 20,
   "cmd": "echo VERSION > index.html; exec python3 serve.py",
@@ -26,7 +27,7 @@ signal.signal(signal.SIGTERM, lambda *_: end.start())
 http.server.test(http.server.SimpleHTTPRequestHandler, port=int(os.environ['PORT0']), bind='127.0.0.1')
 ";
 
-/// Ends what follows the events, also when the test fails.
+/// Stops the event follower, even if the test fails.
 struct Stop<'a>(&'a AtomicBool);
 
 impl Drop for Stop<'_> {
@@ -35,10 +36,10 @@ impl Drop for Stop<'_> {
     }
 }
 
-/// Places for instances that the balancer has.
+/// The number of server slots in the balancer.
 const SLOTS: usize = 16;
 
-/// A balancer whose servers are told to it while it runs.
+/// A balancer whose servers are updated while it runs.
 struct Balancer {
     process: Child,
     socket: PathBuf,
@@ -75,7 +76,7 @@ impl Balancer {
         }
     }
 
-    /// Puts instances into places: each keeps the one that it has.
+    /// Assigns instances to slots. Each instance keeps its existing slot.
     fn tell(&self, slots: &mut [Option<u16>; SLOTS], ports: &[u16]) {
         let mut lines = String::new();
         for port in ports {

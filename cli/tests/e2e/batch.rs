@@ -21,7 +21,7 @@ impl Cluster {
         Self::with_agent(&["--tasks-end-with-agent"])
     }
 
-    /// The same with more flags for the agent.
+    /// Starts the cluster with additional agent flags.
     pub(crate) fn with_agent(flags: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let data = folder.path().join("master");
@@ -63,7 +63,7 @@ impl Cluster {
         self.queue = Some(queue);
     }
 
-    /// A process for the same queue.
+    /// Starts another process for the same queue.
     pub(crate) fn another_queue(&self) -> (Process, String) {
         let data = self.path("batch");
         let args = ["batch", "--port=0", "--leader-lease=2s", "--master"];
@@ -80,7 +80,7 @@ impl Cluster {
         allot(&[&["--batch", &self.batch, "job"][..], args].concat())
     }
 
-    /// Submits a file from within the cluster's folder.
+    /// Submits a file from within the cluster's directory.
     pub(crate) fn submit(&self, submit_file: &str) -> Ended {
         std::fs::write(self.folder.path().join("job.sub"), submit_file).unwrap();
         let mut command = common::command(&["--batch", &self.batch, "job", "submit", "job.sub"]);
@@ -88,7 +88,7 @@ impl Cluster {
     }
 }
 
-/// How often each job has an event of this number.
+/// The number of events with this code for each job.
 pub(crate) fn events(log: &Path, number: &str) -> BTreeMap<String, u32> {
     let mut counts = BTreeMap::new();
     let text = std::fs::read_to_string(log).unwrap();
@@ -265,7 +265,7 @@ fn a_queue_that_moved_is_found_and_one_that_is_gone_is_named_with_its_old_addres
     for told in [old.as_str(), "start it with `allot local` or `allot batch`"] {
         assert!(refused.stderr.contains(told), "{refused:?}");
     }
-    // It says that it is ready before the master knows where it is now.
+    // The queue reports ready before the master knows its new address.
     cluster.start_queue();
     list(&cluster).ok();
 }

@@ -1,6 +1,7 @@
-//! What the end-to-end tests share: real processes of the real binary, and waiting on states.
+//! Helpers shared by the end-to-end tests: real processes of the real binary, and waiting on
+//! states.
 //!
-//! Every process is killed when its handle is dropped, also by a failing test.
+//! Every process is killed when its handle is dropped, even if the test fails.
 
 #![expect(
     clippy::disallowed_methods,
@@ -28,7 +29,7 @@ pub(crate) fn require_root() {
     assert!(uid.is_root(), "this test needs root, but runs as uid {uid}");
 }
 
-/// The binary under test, with nothing of the developer's environment that could change it.
+/// The binary under test, isolated from the developer's environment.
 pub(crate) fn command(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_allot"));
     command.args(args);
@@ -42,7 +43,7 @@ pub(crate) fn command(args: &[&str]) -> Command {
     ] {
         command.env_remove(variable);
     }
-    // Credentials of whoever runs the tests are none of theirs.
+    // The tests must not use the developer's credentials.
     command.env("XDG_CONFIG_HOME", "/nowhere");
     // Tests reuse ports, so commands remember no masters unless a test gives them a cache.
     command.env("XDG_CACHE_HOME", "/dev/null");
@@ -51,7 +52,7 @@ pub(crate) fn command(args: &[&str]) -> Command {
     command
 }
 
-/// How a command ended.
+/// The exit code and output of a finished command.
 #[derive(Debug)]
 pub(crate) struct Ended {
     pub(crate) code: i32,
@@ -75,13 +76,13 @@ impl Ended {
     }
 }
 
-/// Runs a command to its end.
+/// Runs a command to completion.
 #[track_caller]
 pub(crate) fn allot(args: &[&str]) -> Ended {
     finish(&mut command(args))
 }
 
-/// Runs a prepared command to its end, which must come within [`DEADLINE`].
+/// Runs a prepared command, which must finish within [`DEADLINE`].
 #[track_caller]
 pub(crate) fn finish(command: &mut Command) -> Ended {
     let program = command.get_program().display().to_string();
@@ -116,7 +117,7 @@ pub(crate) fn finish(command: &mut Command) -> Ended {
     }
 }
 
-/// A role that runs in a process of its own.
+/// A component that runs in its own process.
 #[derive(Debug)]
 pub(crate) struct Process {
     child: Child,
@@ -125,12 +126,12 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// Starts it; the lines it prints are read on the side.
+    /// Starts the process. Its output lines are read in the background.
     pub(crate) fn start(args: &[&str]) -> Self {
         Self::start_command(command(args))
     }
 
-    /// The same with a prepared command.
+    /// Starts a prepared command.
     pub(crate) fn start_command(mut command: Command) -> Self {
         let stderr = tempfile::NamedTempFile::new().unwrap();
         let mut child = command
@@ -162,7 +163,7 @@ impl Process {
         self.line(&prefix).trim_start_matches(&prefix).to_owned()
     }
 
-    /// Waits for a line that holds `part`; lines before it are skipped.
+    /// Waits for a line that contains `part`, skipping earlier lines.
     #[track_caller]
     pub(crate) fn line(&mut self, part: &str) -> String {
         let deadline = Instant::now() + DEADLINE;
@@ -176,12 +177,12 @@ impl Process {
         }
     }
 
-    /// The lines of its stdout that were not waited for yet.
+    /// The stdout lines that have not been consumed yet.
     pub(crate) fn lines_so_far(&mut self) -> Vec<String> {
         self.lines.try_iter().collect()
     }
 
-    /// What it wrote on stderr so far.
+    /// The stderr output so far.
     pub(crate) fn stderr(&self) -> String {
         self.stderr
             .as_ref()
@@ -193,13 +194,13 @@ impl Process {
         self.child.id()
     }
 
-    /// SIGKILL, and waits until it is gone.
+    /// Sends SIGKILL and waits until the process has exited.
     pub(crate) fn kill_9(mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }
 
-    /// SIGTERM, and returns the exit code.
+    /// Sends SIGTERM and returns the exit code.
     #[track_caller]
     pub(crate) fn terminate(mut self) -> i32 {
         self.signal("TERM");
@@ -211,7 +212,7 @@ impl Process {
         kill(pid, format!("SIG{name}").parse::<Signal>().unwrap()).unwrap();
     }
 
-    /// Waits for its end and returns the exit code.
+    /// Waits for the process to exit and returns the exit code.
     #[track_caller]
     pub(crate) fn wait(&mut self) -> i32 {
         let deadline = Instant::now() + DEADLINE;
@@ -237,7 +238,7 @@ impl Drop for Process {
     }
 }
 
-/// Waits until `look` finds something, and returns it.
+/// Polls until the closure returns a value, and returns it.
 #[track_caller]
 pub(crate) fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + DEADLINE;
@@ -255,7 +256,7 @@ pub(crate) fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-/// A folder for one test, removed with everything in it at the end.
+/// A temporary directory for one test, removed with its contents at the end.
 pub(crate) fn folder() -> tempfile::TempDir {
     tempfile::Builder::new()
         .prefix("allot-e2e-")
@@ -263,7 +264,7 @@ pub(crate) fn folder() -> tempfile::TempDir {
         .unwrap()
 }
 
-/// Processes whose working directory lies below `folder`, as tasks' do.
+/// The processes whose working directory is below the given one, as those of tasks are.
 pub(crate) fn processes_in(folder: &Path) -> Vec<String> {
     let folder = folder.canonicalize().unwrap();
     let processes = std::fs::read_dir("/proc").unwrap();
@@ -277,7 +278,7 @@ pub(crate) fn processes_in(folder: &Path) -> Vec<String> {
         .collect()
 }
 
-/// Asks over HTTP and returns status and body.
+/// Sends an HTTP GET request and returns the status and body.
 pub(crate) fn get(url: &str) -> Option<(u16, String)> {
     let rest = url.strip_prefix("http://").unwrap();
     let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
@@ -295,7 +296,7 @@ pub(crate) fn get(url: &str) -> Option<(u16, String)> {
     Some((status, body.to_owned()))
 }
 
-/// The same with all that `curl` can.
+/// Runs `curl` with arbitrary arguments and returns the status and body.
 pub(crate) fn curl(args: &[&str]) -> (u16, String) {
     let mut curl = Command::new("curl");
     curl.args([
@@ -311,7 +312,7 @@ pub(crate) fn curl(args: &[&str]) -> (u16, String) {
     (status.parse().unwrap(), answer.to_owned())
 }
 
-/// Master and agents as processes, in one folder.
+/// A master and agents as processes, in one directory.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     pub(crate) url: String,
@@ -356,7 +357,7 @@ impl Cluster {
         cluster
     }
 
-    /// Starts the master, also again, on the same port and folder.
+    /// Starts or restarts the master, on the same port and directory.
     #[track_caller]
     pub(crate) fn start_master(&mut self) {
         let data = self.folder.path().join("master");

@@ -14,7 +14,7 @@ use crate::common::{
     Cluster, Ended, Process, command, eventually, finish, folder, free_port, text,
 };
 
-/// A cluster with a queue, and a folder with the commands.
+/// A cluster with a queue, and a directory with the commands.
 struct Pool {
     folder: tempfile::TempDir,
     batch: String,
@@ -66,7 +66,7 @@ impl Pool {
         self.folder.path().join(name)
     }
 
-    /// A program that finds the commands, in the folder of the pool.
+    /// A program with the commands on its `PATH`, run in the pool's directory.
     fn program(&self, program: &Path) -> Command {
         let path = std::env::var("PATH").unwrap_or_default();
         let mut command = Command::new(program);
@@ -83,7 +83,7 @@ impl Pool {
         finish(shell.args(["-c", line]))
     }
 
-    /// Waits until a line prints this.
+    /// Repeats a command line until it prints this output.
     #[track_caller]
     fn until(&self, line: &str, printed: &str) {
         eventually(&format!("`{line}` prints {printed:?}"), || {
@@ -101,7 +101,7 @@ impl Pool {
     }
 }
 
-/// A queue in a process of its own, to be killed.
+/// A queue in its own process, so that it can be killed.
 struct Apart {
     queue: Option<Process>,
     cluster: Cluster,
@@ -120,7 +120,7 @@ impl Apart {
         (apart, pool)
     }
 
-    /// `kill -9`, and another one.
+    /// Kills the queue with `kill -9` and starts a new process.
     fn restart(&mut self) -> String {
         self.queue = None;
         let (port, data) = (
@@ -162,7 +162,7 @@ fn scripts_find_what_they_look_for_in_what_is_printed() {
         "out 4\n"
     );
 
-    // It has ended, and stays in sight until it is removed.
+    // The job has ended, and remains listed until it is removed.
     assert_eq!(pool.run("condor_q 1 -af RetryRequestMemory").ok(), "1024\n");
     let state = "condor_q 1.0 -af:jr JobStatus ExitCode Stage";
     assert_eq!(pool.run(state).ok(), "1.0 4 3 \"one\"\n");
@@ -181,7 +181,7 @@ fn scripts_find_what_they_look_for_in_what_is_printed() {
         ""
     );
 
-    // From stdin, with the answer in one word, and what becomes of one that waits.
+    // Submit from stdin with terse output, and follow a waiting job.
     let terse = "sed 's/exit 3/sleep 100/' job.sub | condor_submit -terse -append 'priority = 7' -";
     assert_eq!(pool.run(terse).ok(), "2.0 - 2.0\n");
     eventually("the job runs", || {
@@ -236,7 +236,7 @@ fn scripts_find_what_they_look_for_in_what_is_printed() {
     );
 }
 
-/// An interpreter with these packages, made unless it is there.
+/// A Python interpreter with these packages, created if it does not exist.
 fn python(packages: &[&str]) -> PathBuf {
     let venv = Path::new(env!("CARGO_TARGET_TMPDIR")).join("dask");
     let python = venv.join("bin/python");
@@ -290,7 +290,7 @@ if __name__ == '__main__':
 
 #[test]
 fn a_graph_goes_on_where_it_failed_and_where_it_was_killed() {
-    // Node e needs the only core, so whoever runs the graph must take none.
+    // Node e needs the only core, so the DAG's manager must not use one.
     let pool = Pool::start("cpus:1;mem:4096");
     pool.write(
         "node.sub",
@@ -338,7 +338,7 @@ fn a_graph_goes_on_where_it_failed_and_where_it_was_killed() {
         log(&pool).contains("EXITING WITH STATUS 0").then_some(())
     });
 
-    // Whoever runs the graph is killed while a node runs; it is found again, and runs once.
+    // The DAG's manager is killed while a node runs. The node is found again, and runs only once.
     std::fs::remove_file(pool.path("ran")).unwrap();
     pool.write(
         "work.dag",
@@ -347,7 +347,7 @@ fn a_graph_goes_on_where_it_failed_and_where_it_was_killed() {
     );
     pool.run("condor_submit_dag -force work.dag").ok();
     eventually("a node runs", || (ran(&pool) == "a").then_some(()));
-    // Its own word for its process is that of its container.
+    // The process ID that it reports is relative to its container.
     let killed = pool.run(
         "for p in /proc/[0-9]*; do tr '\\0' ' ' < $p/cmdline 2> /dev/null | \
          grep -q '[a]llot job dag work.dag' && [ $p/cwd -ef . ] && kill -9 ${p#/proc/} && echo killed; done; true",

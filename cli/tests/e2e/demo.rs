@@ -1,4 +1,4 @@
-//! The demo, as its last word: 0 only if every check held.
+//! The demo, judged by its exit code, which is 0 only if every check passed.
 
 use crate::common::{allot, folder, text};
 

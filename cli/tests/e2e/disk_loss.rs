@@ -1,6 +1,6 @@
-//! Disks that are lost or full, under the batch queue, a leading master and an agent.
+//! Lost or full disks under the batch queue, a leading master and an agent.
 //!
-//! The tests with a full disk mount a small one, which takes root.
+//! The full-disk tests mount a small disk, which requires root.
 
 use std::process::Command;
 
@@ -71,7 +71,7 @@ fn a_queue_on_a_full_disk_exits_and_keeps_every_job_that_it_accepted() {
     site.submit("running", 4).ok();
     site.wait_for(4, "task", "TASK_RUNNING");
     fill(&data);
-    // The database has some room of its own.
+    // The database has some preallocated space.
     let padding = "x".repeat(60_000);
     let held = format!("executable = /bin/true\narguments = {padding}\nhold = true\nqueue\n");
     std::fs::write(site.path("held.sub"), held).unwrap();
@@ -113,7 +113,7 @@ fn a_master_on_a_full_disk_leaves_the_others_working_and_returns() {
 
     fill(&data);
     let mut master = site.take("master-0");
-    // The log has some room of its own. Setting a weight is repeated at the next leader.
+    // The log has some preallocated space. Setting a weight is retried at the next leader.
     let role = vec!["r".repeat(60); 4].join("/");
     let mut weight = 1;
     while !master.stderr().contains("No space left on device") {

@@ -11,7 +11,7 @@ use rustix::termios::{LocalModes, Termios, Winsize, tcgetattr, tcsetwinsize};
 
 use crate::common::{Cluster, DEADLINE, Process, command, eventually, folder, processes_in, text};
 
-/// A cluster with one running task; its id.
+/// Starts a cluster with one running task, and returns the task's ID too.
 fn with_task(line: &str) -> (Cluster, Process, String) {
     let cluster = Cluster::start(&["cpus:2;mem:512"]);
     let mut run = command(&["run", "--mem=64", "--", "sh", "-c", line]);
@@ -75,7 +75,7 @@ impl Terminal {
         self.keyboard.write_all(keys.as_bytes()).unwrap();
     }
 
-    /// Reads what is shown until it holds this, which is then forgotten with all before.
+    /// Reads output until it contains this text, then discards everything up to it.
     #[track_caller]
     fn shows(&mut self, text: &str) {
         let mut screen = self.keyboard.try_clone().unwrap();
@@ -126,8 +126,9 @@ fn a_shell_in_a_task_has_this_terminal_with_its_size_and_keys() {
     t.resize(44, 66);
     t.types("while [ \"$(stty size)\" != '44 66' ]; do sleep 0.01; done; echo re''sized\n");
     t.shows("resized");
-    // Ctrl-C ends what the shell runs and not the shell, nor us. It is typed only once the
-    // program speaks: dash loses one that comes between its fork and the terminal's handing over.
+    // Ctrl-C stops the shell's program, but neither the shell nor `allot`. It is typed only after
+    // the program has printed something, because dash loses a Ctrl-C between its fork and the
+    // terminal handover.
     t.types("sh -c 'echo wai''ting; exec sleep 1000'\n");
     t.shows("waiting");
     t.types("\x03");
@@ -143,7 +144,7 @@ fn a_shell_in_a_task_has_this_terminal_with_its_size_and_keys() {
 #[test]
 fn the_terminal_is_as_before_also_when_the_command_is_terminated() {
     let (cluster, _run, id) = with_task("sleep 1000");
-    // The shell is running before it has become what it runs.
+    // The task is reported as running before its shell has exec'd the program.
     let alone = eventually("the task's program is there", || {
         let alone = processes_in(cluster.folder.path());
         alone.contains(&"sleep 1000 ".to_owned()).then_some(alone)
@@ -282,7 +283,7 @@ fn who_attaches_to_a_task_at_a_terminal_types_to_it_and_may_leave_it_alone() {
         let running = tasks.iter().find(|task| task["state"] == "TASK_RUNNING")?;
         Some(running["id"].as_str()?.to_owned())
     });
-    // Whatever size there is where this test runs.
+    // The size depends on where this test runs.
     run.line(" ");
     let mut terminal = Terminal::start(&cluster, &["task", "attach", &id]);
     eventually("every key is passed on", || {

@@ -1,5 +1,5 @@
-//! Executors that tasks share, through everything: a framework on the SDK, the real master and
-//! agent, and executors on the SDK.
+//! Shared executors end to end: a framework on the SDK, the real master and agent, and executors on
+//! the SDK.
 
 use std::time::Duration;
 
@@ -13,8 +13,8 @@ use crate::framework::{Framework, task};
 #[path = "../../../examples/executors/counter.rs"]
 mod example;
 
-/// The example executor is this test binary itself, started as an agent starts it: this test
-/// alone. Started by hand it says what is missing.
+/// The example executor is this test binary, which the agent starts with only this test selected.
+/// Started by hand, it reports what is missing.
 #[test]
 fn counter() {
     let ran = example::main();
@@ -49,7 +49,7 @@ fn counting(id: &str, to: &str) -> Task {
 }
 
 impl Framework {
-    /// The next that is heard of an executor.
+    /// The next executor event.
     fn executor_news(&mut self) -> ExecutorEvent {
         if let Some(news) = self.executor_news.pop_front() {
             return news;
@@ -87,7 +87,7 @@ fn one_executor_counts_for_many_tasks_and_its_framework_hears_of_it() {
     assert_eq!(many["executor_id"], "counter");
     let shown = cluster.allot(&["task", "show", "many"]).ok();
     assert!(shown.contains("counter"), "{shown}");
-    // What it holds: four for the executor and the task that is left.
+    // The allocation covers the executor and the remaining task.
     let node = &cluster.list("node")[0];
     assert!(node["allocated"].to_string().contains("0.2"), "{node}");
     framework.call(Call::Message {

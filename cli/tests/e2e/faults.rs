@@ -1,8 +1,8 @@
-//! Three masters, five agents and both frameworks on hosts of their own, under load, while one
-//! fault of every family happens to them. The books of the load balance afterwards.
+//! Three masters, five agents and both frameworks on separate hosts, under load, with one fault of
+//! every family. The load's ledger must balance afterwards.
 //!
-//! As root alone, which network namespaces and small disks take; half an hour of it is
-//! `allot-bench faults` (`docs/faults.md`).
+//! Requires root, for network namespaces and small disks. `allot-bench faults` runs it for half an
+//! hour (`docs/faults.md`).
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! A framework for tests: the public SDK behind calls that block.
+//! A framework for tests: the public SDK behind blocking calls.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -17,21 +17,22 @@ use crate::common::DEADLINE;
 pub(crate) struct Framework {
     runtime: Runtime,
     scheduler: Option<Scheduler>,
-    /// Updates that were heard while something else was awaited.
+    /// Updates that were received while waiting for something else.
     backlog: Vec<Update>,
-    /// What was heard of executors before it was asked for: messages are not in order with updates.
+    /// Executor events that were received before they were awaited. Messages are not ordered with
+    /// updates.
     pub(crate) executor_news: VecDeque<ExecutorEvent>,
     pub(crate) id: FrameworkId,
 }
 
 impl Framework {
-    /// Subscribes in `role` and waits until the subscription stands.
+    /// Subscribes in `role` and waits for the subscription to be confirmed.
     #[track_caller]
     pub(crate) fn subscribe(master: &str, role: &str) -> Self {
         Self::resubscribe(master, role, None)
     }
 
-    /// The same with other settings than the usual.
+    /// Subscribes with modified settings.
     #[track_caller]
     pub(crate) fn subscribe_with(
         master: &str,
@@ -43,7 +44,7 @@ impl Framework {
         Self::connect(config)
     }
 
-    /// The same as the framework `id`, when there is one.
+    /// Subscribes as the framework `id`, if one is given.
     #[track_caller]
     pub(crate) fn resubscribe(master: &str, role: &str, id: Option<&FrameworkId>) -> Self {
         Self::connect(usual(master, role, id))
@@ -67,16 +68,17 @@ impl Framework {
         framework
     }
 
-    /// Waits for an event in which `look` finds something. Every update is acknowledged, and
-    /// kept for [`Self::update`] when it is not the one, as is what is heard of executors; other
-    /// events are passed over.
+    /// Waits for an event for which the closure returns a value.
+    ///
+    /// Every update is acknowledged. Other updates are kept for [`Self::update`], and executor
+    /// events are kept too; all other events are skipped.
     #[track_caller]
     pub(crate) fn hear<T>(&mut self, what: &str, look: impl FnMut(&Event) -> Option<T>) -> T {
         self.hear_within(DEADLINE, look)
             .unwrap_or_else(|| panic!("never heard of {what}"))
     }
 
-    /// The same, but not for long.
+    /// Waits for a matching event for at most `limit`.
     pub(crate) fn hear_within<T>(
         &mut self,
         limit: Duration,
@@ -145,7 +147,7 @@ impl Framework {
         });
     }
 
-    /// Goes away without a word to its tasks.
+    /// Disconnects without stopping its tasks.
     pub(crate) fn leave(mut self) {
         if let Some(scheduler) = self.scheduler.take() {
             self.runtime.block_on(scheduler.stop());

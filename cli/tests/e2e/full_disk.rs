@@ -1,6 +1,6 @@
-//! A sandbox whose disk is full: the task fails, who started it hears why, the agent goes on.
+//! A sandbox on a full disk: the task fails, its submitter learns why, and the agent keeps running.
 //!
-//! As root alone, which a small disk takes.
+//! Requires root, to mount a small disk.
 
 use std::path::Path;
 use std::process::Command;
@@ -27,7 +27,7 @@ impl<'a> Disk<'a> {
 
 impl Drop for Disk<'_> {
     fn drop(&mut self) {
-        // Lazily: a failing test's agent may still be there.
+        // Unmount lazily, since a failing test's agent may still be running.
         let _gone = Command::new("umount").arg("-l").arg(self.0).status();
     }
 }
@@ -81,7 +81,7 @@ fn who_started_a_task_hears_that_its_disk_was_full() {
     let why = allot(&["why", "1.0"]).ok();
     assert!(why.contains("the disk of its sandbox is full"), "{why}");
 
-    // With room again, so is everything.
+    // Everything works again once there is free space.
     for big in walk(&work).filter(|file| file.ends_with("big")) {
         std::fs::remove_file(big).unwrap();
     }
@@ -94,7 +94,7 @@ fn who_started_a_task_hears_that_its_disk_was_full() {
     drop(disk);
 }
 
-/// Every file below a folder.
+/// Every file below a directory.
 fn walk(folder: &Path) -> impl Iterator<Item = std::path::PathBuf> {
     let mut todo = vec![folder.to_owned()];
     let mut files = Vec::new();

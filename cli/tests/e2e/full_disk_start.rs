@@ -1,6 +1,6 @@
-//! Roles on a full disk: they say so, and with room again nothing is lost.
+//! Components on a full disk: they report it, and lose nothing once there is free space again.
 //!
-//! As root alone, which a small disk takes.
+//! Requires root, to mount a small disk.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -14,7 +14,7 @@ use crate::common::{
 use crate::framework::{Framework, endless};
 use crate::full_disk::Disk;
 
-/// Takes every page that is left.
+/// Fills all remaining space.
 pub(crate) fn fill(folder: &Path) {
     let mut filler = std::fs::File::create(folder.join("filler")).unwrap();
     while filler.write_all(&[0; 4096]).is_ok() {}
@@ -25,7 +25,7 @@ pub(crate) fn free(folder: &Path) {
     std::fs::remove_file(folder.join("filler")).unwrap();
 }
 
-/// How a role ends that is to refuse its disk.
+/// The error with which a component exits when it rejects its disk.
 fn refusal(arguments: &[&str]) -> String {
     let ended = finish(&mut command(arguments));
     assert_eq!(ended.code, 1, "{}{}", ended.stdout, ended.stderr);

@@ -1,4 +1,4 @@
-//! Holes that other systems of this kind had, tried on real processes; the table is in
+//! Security holes that similar systems had, tested on real processes. The table is in
 //! `docs/design/security.md`.
 
 use std::path::Path;
@@ -7,11 +7,11 @@ use std::process::Command;
 use crate::common::{Process, finish, folder, get, text};
 use crate::secured::Secured;
 
-/// The status of gRPC that an empty call ends with.
+/// The gRPC status of an empty call.
 fn call(at: &str, path: &str, who: Option<&Path>) -> String {
     let mut curl = Command::new("curl");
     let url = format!("{}{path}", at.replacen("http", "https", 1));
-    // Whom we speak with is not the question here. A message of no bytes follows five zeros.
+    // The server's identity is not under test here. Five zero bytes frame an empty message.
     curl.args([
         "-sk",
         "--http2",
@@ -30,7 +30,8 @@ fn call(at: &str, path: &str, who: Option<&Path>) -> String {
     let message = empty.path().join("message");
     std::fs::write(&message, [0; 5]).unwrap();
     curl.args(["--data-binary", &format!("@{}", text(&message)), &url]);
-    // A server may refuse before it has read what is sent; this curl now and then loses such an answer.
+    // A server may reject a request before reading its body, and this curl sometimes loses such a
+    // response.
     const NOT_CLOSED_CLEANLY: i32 = 92;
     let ended = (0..50)
         .map(|_| finish(&mut curl))
@@ -77,7 +78,7 @@ fn a_certificate_opens_what_its_owner_may_and_nothing_else() {
         let path = format!("/allot.v1.{method}");
         let status = |who: Option<&Path>| call(&master, &path, who);
         if method == "Masters/Deliver" {
-            // For those who know the masters' secret, whatever certificate they have.
+            // These require the masters' secret, regardless of the certificate.
             for who in [None, Some(&*agent), Some(&*view)] {
                 assert!(
                     [DENIED, UNAUTHENTICATED].contains(&&*status(who)),
@@ -100,7 +101,7 @@ fn a_certificate_opens_what_its_owner_may_and_nothing_else() {
         "0"
     );
 
-    // An agent is no way around it.
+    // The check cannot be bypassed through an agent.
     for path in ["/allot.v1.Images/Pull", "/allot.v1.Images/Remove"] {
         assert_eq!(call(&agent_at, path, None), UNAUTHENTICATED, "{path}");
         assert_eq!(call(&agent_at, path, Some(&view)), DENIED, "{path}");
@@ -156,7 +157,7 @@ fn no_path_and_no_body_takes_a_role_down() {
         ] {
             let mut curl = Command::new("curl");
             curl.args(["-s", "-o", "/dev/null", "-w", "%{http_code}"]);
-            // A refusal that comes while curl still sends would be lost.
+            // A rejection that arrives while curl is still sending would be lost.
             curl.args(["-H", "expect: 100-continue", "--expect100-timeout", "30"]);
             curl.args(["-H", "content-type: application/json", "--data-binary"]);
             let asked = finish(curl.arg(format!("@{}", text(&body))).arg(&url));

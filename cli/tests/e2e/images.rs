@@ -8,8 +8,8 @@ use allotment_images::process;
 
 use crate::common::{Cluster, Process, allot, folder, require_root, text};
 
-/// An image with a shell and a few programs, which says what it is asked to run; its name in a
-/// registry that lives as long as the test.
+/// Serves an image with a shell and a few programs, which prints the command it is given. Returns
+/// its name in a registry that lives as long as the test.
 pub(crate) fn served() -> String {
     let mut image = Builder::default();
     for program in ["sh", "cat", "chown", "ls", "pwd", "id", "sleep"] {
@@ -46,7 +46,7 @@ fn containers_behave_as_they_did_under_docker() {
     );
 }
 
-/// Serves an image until the test ends; its name.
+/// Serves an image until the test ends, and returns its name.
 pub(crate) fn serve(made: Made) -> String {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
@@ -69,7 +69,7 @@ pub(crate) fn serve(made: Made) -> String {
 fn a_command_runs_from_an_image_as_with_docker() {
     require_root();
     let (cluster, image) = (Cluster::start(&["cpus:2;mem:512"]), served());
-    // The network of this machine stays as it is.
+    // Leave this machine's network unchanged.
     let run = |args: &[&str]| {
         let first = ["run", "--mem=64", "--network=host", "--image", &image];
         cluster.allot(&[&first[..], args].concat())

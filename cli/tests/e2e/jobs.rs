@@ -1,4 +1,4 @@
-//! Batch jobs on machines that are busy, moved or taken away, and with the files that people have.
+//! Batch jobs on machines that are busy, moved or removed, and with realistic files.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
@@ -28,7 +28,7 @@ fn a_drained_node_gives_its_jobs_back_to_the_queue() {
     becomes("idle");
     set("activate");
     becomes("running");
-    // An operator ends the task alone.
+    // An operator kills only the task.
     let job = cluster.job(&["show", "1.0", "-o", "json"]).json();
     let task = job["task_id"].as_str().unwrap();
     allot(&["--master", &cluster.master, "task", "kill", task]).ok();
@@ -42,7 +42,7 @@ fn mode(path: &str) -> u32 {
     fs::metadata(path).unwrap().mode() & 0o777
 }
 
-/// Inputs of all kinds, and what a job makes of them.
+/// Transfers all kinds of inputs, and checks the job's outputs.
 fn files_come_and_go(cluster: &Cluster) {
     let write = |name: &str, text: &str, mode: u32| {
         let path = cluster.path(name);
@@ -55,7 +55,7 @@ fn files_come_and_go(cluster: &Cluster) {
     write("helper", "#!/bin/sh\necho helped\n", 0o755);
     write("tree/below/leaf", "leaf\n", 0o600);
     write("flat/top", "top\n", 0o644);
-    // No execute bit: HTCondor starts it, too.
+    // The script has no execute bit; HTCondor also starts such scripts.
     let script = "#!/bin/sh -e\n./helper\necho 2 >> data.csv\ncat tree/below/leaf top same.csv\n\
                   test -s \"$_CONDOR_JOB_AD\"\ngrep -q 'Machine = ' \"$_CONDOR_MACHINE_AD\"\n\
                   echo $MKL_NUM_THREADS\n\
@@ -109,7 +109,7 @@ fn files_come_and_go_with_their_permissions_on_this_machine() {
 
 #[test]
 fn files_come_and_go_with_their_permissions_on_another_machine() {
-    // An address that is not known to mean this machine.
+    // An address that is not recognized as local.
     let flags = [
         "--tasks-end-with-agent",
         "--hostname=there",

@@ -1,4 +1,4 @@
-//! `allot local` on its folder, again and again; the batch queue through `kill -9`.
+//! `allot local` restarted on the same directory, and the batch queue across `kill -9`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ struct Local {
     master: String,
     services: String,
     batch: String,
-    /// Where commands run, and relative paths of submit files lead.
+    /// The working directory of commands, against which relative paths in submit files resolve.
     files: PathBuf,
 }
 
@@ -67,7 +67,7 @@ impl Local {
     }
 }
 
-/// How often the job event log tells the end (005) of each job.
+/// The number of termination events (005) for each job in the job event log.
 fn ends(log: &Path) -> BTreeMap<String, usize> {
     let text = std::fs::read_to_string(log).unwrap_or_default();
     let ends = text.lines().filter_map(|line| line.strip_prefix("005 ("));

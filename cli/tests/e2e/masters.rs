@@ -1,11 +1,11 @@
-//! Three masters as processes: the leader is killed, stopped, and all are killed at once, with an
-//! agent, tasks and both frameworks around them.
+//! Three masters as processes, with an agent, tasks and both frameworks. The leader is killed, then
+//! paused, and then all masters are killed at once.
 
 use serde_json::{Value, json};
 
 use crate::common::{Process, allot, eventually, folder, free_port, processes_in, text};
 
-/// Three masters that found each other, on ports that they keep.
+/// Three masters that have formed a group, on stable ports.
 pub(crate) struct Masters {
     folder: tempfile::TempDir,
     pub(crate) ports: [u16; 3],
@@ -75,7 +75,7 @@ impl Masters {
         });
     }
 
-    /// Which one leads, other than `not`.
+    /// The index of the leader, once it is not `not`.
     pub(crate) fn leader(&self, not: Option<usize>) -> usize {
         eventually("another master leads", || {
             let masters = self.list("master");
@@ -91,7 +91,7 @@ impl Masters {
         })
     }
 
-    /// Waits until agent, frameworks and tasks are known and as they were.
+    /// Waits until the agent, frameworks and tasks are listed as they were before.
     fn unchanged(&self, before: &[Value]) {
         eventually("everything is as it was", || {
             let now = self.picture();
@@ -160,14 +160,15 @@ fn nothing_is_lost_when_leaders_are_killed_stopped_or_all_die_at_once() {
     let page = format!("http://127.0.0.1:{}/state", masters.ports[follower]);
     assert_eq!(crate::common::get(&page).unwrap().0, 307);
 
-    // Killed.
+    // The leader is killed.
     masters.running[first].take().unwrap().kill_9();
     let second = masters.leader(Some(first));
     masters.unchanged(&before);
     masters.begin(first, &[]);
     masters.healthy();
 
-    // Stopped, and woken when another leads: it finds its lease over and says nothing more.
+    // The leader is paused, and resumed once another leads. It finds its lease expired and sends
+    // nothing more.
     masters.running[second].as_ref().unwrap().signal("STOP");
     let third = masters.leader(Some(second));
     masters.running[second].as_ref().unwrap().signal("CONT");
@@ -179,7 +180,7 @@ fn nothing_is_lost_when_leaders_are_killed_stopped_or_all_die_at_once() {
     assert_ne!(second, third);
     masters.healthy();
 
-    // All at once.
+    // All masters are killed at once.
     for master in &mut masters.running {
         master.take().unwrap().kill_9();
     }
@@ -188,7 +189,7 @@ fn nothing_is_lost_when_leaders_are_killed_stopped_or_all_die_at_once() {
     }
     masters.unchanged(&before);
 
-    // And the app goes on under the same framework.
+    // The app keeps running under the same framework.
     allot(&[
         "app",
         "scale",
@@ -225,7 +226,7 @@ fn a_first_master_that_lost_its_disk_begins_no_second_cluster() {
     std::fs::remove_dir_all(masters.data(0)).unwrap();
     masters.leader(Some(0));
 
-    // The command line that it was begun with.
+    // The command line with which it was first started.
     let (port, data) = (masters.ports[0].to_string(), masters.data(0));
     let again = ["master", "--bootstrap", "--port", &port, "--data", &data];
     let ended = allot(&again);
@@ -236,7 +237,7 @@ fn a_first_master_that_lost_its_disk_begins_no_second_cluster() {
         ended.stderr
     );
 
-    // Beside `--join` it takes its old place.
+    // With `--join` added, it takes over its old membership.
     let secret = masters.data(1) + "/secret";
     let all = masters.all.clone();
     masters.begin(
@@ -246,7 +247,7 @@ fn a_first_master_that_lost_its_disk_begins_no_second_cluster() {
     masters.healthy();
     assert_eq!(id(&masters), before);
 
-    // A master that died is named to be removed, and not to be asked.
+    // A dead master is named as the one to remove, not as one to contact.
     masters.running[2].take().unwrap().kill_9();
     masters.leader(Some(2));
     let gone = format!("127.0.0.1:{}", masters.ports[2]);
@@ -260,7 +261,7 @@ fn a_first_master_that_lost_its_disk_begins_no_second_cluster() {
         (removed.code == 0).then_some(())
     });
 
-    // A cluster of somebody else's in the list: nobody is changed.
+    // If the list includes a master of another cluster, nothing is changed.
     let mut other = Process::start(&["master", "--port=0", "--data", &masters.data(3)]);
     let other = other.ready("master");
     let both = format!("{first},{other}");
@@ -301,7 +302,7 @@ fn a_command_whose_masters_are_away_turns_to_nobody_else() {
         }
     }
 
-    // Another cluster's address in the environment does not stand for what was typed.
+    // Another cluster's address in the environment does not replace the one on the command line.
     let mut command = crate::common::command(&["app", "list", "--master", &one]);
     let ended = crate::common::finish(command.env("ALLOT_SERVICES", format!("http://{two}")));
     assert_eq!(ended.code, 4, "{ended:?}");

@@ -1,6 +1,7 @@
-//! Without root: plain processes, and everything else as ever.
+//! Running without root: tasks are plain processes, and everything else works as usual.
 //!
-//! As root these tests become the user `nobody` with `setpriv`; otherwise they run as who they are.
+//! As root, these tests switch to the user `nobody` with `setpriv`. Otherwise they run as the
+//! current user.
 
 use std::path::Path;
 use std::process::Command;
@@ -17,7 +18,7 @@ fn is_root() -> bool {
     nix::unistd::geteuid().is_root()
 }
 
-/// `allot ARGS` as somebody without privileges, whose home is `home`.
+/// `allot ARGS` as an unprivileged user whose home is `home`.
 fn unprivileged(home: &Path, args: &[&str]) -> Command {
     let plain = common::command(args);
     let mut command = if is_root() {
@@ -37,8 +38,8 @@ fn unprivileged(home: &Path, args: &[&str]) -> Command {
     command
 }
 
-/// A folder of that somebody, with a copy of the binary: `nobody` may not be let into the folder
-/// where it was built.
+/// A home directory for the unprivileged user, with a copy of the binary, since `nobody` may not
+/// have access to the build directory.
 fn home() -> tempfile::TempDir {
     let home = folder();
     if is_root() {
@@ -49,7 +50,7 @@ fn home() -> tempfile::TempDir {
     home
 }
 
-/// `allot local` of that somebody.
+/// `allot local` as the unprivileged user.
 fn local(home: &Path) -> Process {
     let data = home.join("cluster");
     let args = ["local", "--port=0", "--data", text(&data)];
@@ -155,7 +156,8 @@ fn an_image_runs_without_root_as_one_user() {
         "{}",
         plain.stderr
     );
-    // Root of its own files; whoever gives up root or a file there is told that it did.
+    // The container is root over its own files, and calls that drop root or change an owner report
+    // success.
     let script = "id -u; chown 33:33 /made && cat /made; ls /proc/self/net/dev > /dev/null";
     let root = run(&["--network=none", "--entrypoint=", "--", "sh", "-c", script]);
     assert_eq!(root.stdout, "0\nfrom the image\n", "{}", root.stderr);

@@ -40,12 +40,13 @@ fn what_framework_1_leaves_of_an_offer_is_offered_to_framework_2() {
 fn the_drf_papers_users_end_with_three_and_two_tasks() {
     let cluster = Cluster::start(&["cpus:9;mem:18432"]);
     let mut a = Framework::subscribe(&cluster.url, "user-a");
-    // A holds the whole cluster in its offer until B is there: the paper's users start together.
+    // A holds the whole cluster in its offer until B has subscribed, because the paper's users
+    // start together.
     let mut waiting = Some(a.offer());
     let mut b = Framework::subscribe(&cluster.url, "user-b");
     let mut launched = [0, 0];
     let needs = ["cpus:1;mem:4096", "cpus:3;mem:1024"];
-    // Whoever is offered resources launches one task, when one fits, and gives back the rest.
+    // Each framework launches one task per offer, if one fits, and declines the rest.
     while launched.iter().sum::<usize>() < 5 {
         for (user, framework) in [&mut a, &mut b].into_iter().enumerate() {
             let offer = waiting.take().or_else(|| framework.offer_soon());
@@ -111,7 +112,7 @@ fn a_framework_that_comes_back_in_time_finds_its_tasks_running() {
 }
 
 impl Framework {
-    /// An offer, when one comes within a moment: the other user may be next.
+    /// An offer, if one arrives shortly. The other user may be next instead.
     fn offer_soon(&mut self) -> Option<Offer> {
         self.hear_within(Duration::from_millis(50), |event| match event {
             Event::Offers(offers) => offers.first().cloned(),

@@ -268,7 +268,7 @@ fn a_browser_signs_in_and_out() {
         .unwrap();
     let link = |start: &str| format!("[...document.links].find(a => a.text.startsWith('{start}'))");
     let follow = |browser: &mut Browser, start: &str| {
-        // A page that is being left cannot be asked.
+        // A page cannot be queried while the browser navigates away from it.
         eventually(start, || {
             let found = browser.evaluate(&format!("!!{}", link(start)));
             (found.ok()? == true).then_some(())

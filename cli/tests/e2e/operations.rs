@@ -1,8 +1,8 @@
-//! `docs/install.md` and `docs/operations.md`, followed word by word: the commands are read out of the pages and typed on
-//! three machines with names, disks, users and a network of their own.
+//! Executes `docs/install.md` and `docs/operations.md` verbatim: the commands are read from the
+//! pages and run on three machines with their own names, disks, users and network.
 //!
-//! The units are the real ones. What starts them is a shell script that does what systemd would do
-//! with the few settings that matter here. As root alone.
+//! The units are the real ones. A shell script starts them, emulating systemd for the few settings
+//! that matter here. Requires root.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -14,10 +14,10 @@ use crate::common::{Ended, eventually, finish, folder, require_root, text};
 
 const NAMES: [&str; 3] = ["one", "two", "three"];
 
-/// A line of the page that somebody types.
+/// A command line from the page.
 #[derive(Debug, PartialEq)]
 struct Typed {
-    /// On which machine; `each`: on all.
+    /// The machine to run it on, or `each` for all.
     on: String,
     command: String,
 }
@@ -37,8 +37,8 @@ fn section(page: &str, heading: &str) -> Vec<Typed> {
     typed.collect()
 }
 
-/// Gives a machine its name, disks, users and network names. `$1`: its name, `$2`: its folder,
-/// `$3`: the package, `$4`: the scripts beside it.
+/// Gives a machine its name, disks, users and network names. `$1`: its name, `$2`: its directory,
+/// `$3`: the package, `$4`: the accompanying scripts.
 const BOOT: &str = r#"
 set -e
 mount --make-rprivate /
@@ -57,7 +57,7 @@ echo up > "$2/up"
 exec sleep infinity
 "#;
 
-/// Starts and ends units as systemd would.
+/// Starts and stops units as systemd would.
 const SYSTEMCTL: &str = r#"#!/bin/sh
 verb=$1; shift
 for word; do
@@ -108,11 +108,11 @@ fn package(folder: &Path) -> PathBuf {
     debs.next().unwrap()
 }
 
-/// A machine that is up; it goes with its network.
+/// A running machine. It is stopped together with its network.
 struct Machine {
     name: &'static str,
     init: Child,
-    /// What was exported in its shell.
+    /// The variables exported in its shell.
     exported: String,
 }
 
@@ -156,7 +156,7 @@ impl Machines {
         }
     }
 
-    /// Types a command on one machine, in a checkout of the repository.
+    /// Runs a command on one machine, in a checkout of the repository.
     fn on(&self, name: &str, command: &str) -> Ended {
         let machine = self.all.iter().find(|machine| machine.name == name);
         let machine = machine.unwrap();
@@ -173,8 +173,8 @@ impl Machines {
         finish(&mut shell)
     }
 
-    /// Types what the page says, in its order. What only looks is repeated until it succeeds, as a
-    /// person would.
+    /// Runs the page's commands in order. Read-only commands are repeated until they succeed, as a
+    /// person would do.
     fn follow(&mut self, typed: &[Typed]) {
         assert!(!typed.is_empty(), "the page says nothing there");
         for Typed { on, command } in typed {
@@ -269,7 +269,7 @@ fn three_machines_become_a_cluster_by_following_the_page() {
     let for_masters = tokens.find(|it| it["kind"] == "master").unwrap();
     assert_eq!(for_masters["uses_left"], 0);
 
-    // systemd's own opinion, where it is installed.
+    // Let systemd verify the units, if it is installed.
     let verified = machines.on(
         "one",
         "command -v systemd-analyze > /dev/null || exit 0\n\
@@ -293,7 +293,7 @@ fn three_machines_become_a_cluster_by_following_the_page() {
     };
     let before = cluster(&machines);
 
-    // The first machine's disk is exchanged, with `--bootstrap` in its settings.
+    // The first machine's disk is replaced, with `--bootstrap` still in its settings.
     machines.follow(&section(&page, "## Replace a failed master"));
     machines.whole();
     assert_eq!(cluster(&machines), before);

@@ -1,4 +1,4 @@
-//! What an operator sees and does, with roles as separate processes.
+//! An operator's queries and actions, with components as separate processes.
 
 use std::time::Duration;
 

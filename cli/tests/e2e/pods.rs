@@ -1,4 +1,5 @@
-//! Pods, and what else of Marathon takes a real agent: checks, limits, executors, external volumes.
+//! Pods, and the other Marathon features that need a real agent: checks, limits, executors,
+//! external volumes.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -89,7 +90,7 @@ impl Site {
         serde_json::from_str(&get(&format!("{}{path}", self.url)).unwrap().1).unwrap()
     }
 
-    /// Waits until the answer at `path` holds this text.
+    /// Waits until the response at `path` contains this text.
     #[track_caller]
     fn shows(&self, path: &str, part: &str) {
         eventually(&format!("{part} at {path}"), || {
@@ -110,7 +111,7 @@ impl Site {
 }
 
 impl Drop for Site {
-    /// Tasks outlive their agent, so they are ended first.
+    /// Tasks outlive their agent, so they are stopped first.
     fn drop(&mut self) {
         self.cluster
             .allot(&["app", "rm", "--group", "/t", "--wait"]);
@@ -175,7 +176,8 @@ fn containers_of_a_pod_share_network_and_volumes_and_outlive_their_agent() {
     }
 }
 
-/// A volume plugin of Docker's that has no volume yet and mounts any at `folder`; what it is asked.
+/// A Docker volume plugin that starts without volumes and mounts any at the given directory.
+/// Returns the requests that it receives.
 fn plugin(socket: &Path, folder: PathBuf) -> mpsc::Receiver<String> {
     let listener = UnixListener::bind(socket).unwrap();
     let (tell, asked) = mpsc::channel();

@@ -1,4 +1,4 @@
-//! Regions and zones, and what an operator tells the allocation module by flags.
+//! Regions and zones, and the flags with which an operator configures the allocation module.
 
 use allotment_framework_sdk::{Capability, Event};
 use std::collections::BTreeMap;
@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use crate::common::{Process, allot, eventually, folder, text};
 use crate::framework::Framework;
 
-/// By host name: what was offered of it, and where it says it stands.
+/// By host name: the offered resources and the reported fault domain.
 fn offered(framework: &mut Framework, n: usize) -> BTreeMap<String, (String, String)> {
     let mut seen = BTreeMap::new();
     framework.hear(&format!("offers of {n} agents"), |event| {

@@ -1,4 +1,4 @@
-//! What survives the death of which process.
+//! What survives the crash of each process.
 
 use std::time::Duration;
 
@@ -57,7 +57,7 @@ fn tasks_go_on_when_their_agent_is_killed_upgraded_or_stopped_and_end_when_it_is
     let offer = framework.offer();
     framework.accept(&offer, vec![endless("t", "cpus:1;mem:64")], Duration::ZERO);
     framework.update("t", TaskState::TaskRunning);
-    // The shell is running before it has become what it runs.
+    // The task is reported as running before its shell has exec'd the program.
     let tasks = eventually("the task's shell is replaced", || {
         let tasks = processes_in(&work_dir);
         (tasks == ["sleep 3600 "]).then_some(tasks)

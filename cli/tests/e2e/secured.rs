@@ -1,4 +1,5 @@
-//! A cluster that asks who comes: who gets in, what he may do, and how one in the clear becomes one.
+//! A cluster that requires authentication: who is admitted, with which permissions, and how an
+//! unsecured cluster is secured.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -10,7 +11,7 @@ use crate::common::{
 
 const RESOURCES: &str = "cpus:4;mem:2048;ports:[31000-31100]";
 
-/// Masters, and whatever joined them, in one folder.
+/// Masters, and the components that joined them, in one directory.
 pub(crate) struct Secured {
     folder: tempfile::TempDir,
     masters: Vec<(u16, Option<Process>)>,
@@ -29,7 +30,7 @@ impl Drop for Secured {
 }
 
 impl Secured {
-    /// One master that secures its cluster from the beginning.
+    /// Starts one master that secures its cluster from the start.
     pub(crate) fn begin() -> Self {
         let mut cluster = Self {
             folder: folder(),
@@ -71,7 +72,7 @@ impl Secured {
         self.path("master-0/admin.pem")
     }
 
-    /// `allot ARGS` as whoever has this file.
+    /// `allot ARGS` with the credentials in this file.
     pub(crate) fn by(&self, who: &Path, args: &[&str]) -> Ended {
         finish(command(args).env("ALLOT_CREDENTIALS", who))
     }
@@ -80,7 +81,7 @@ impl Secured {
         self.by(&self.admin(), args)
     }
 
-    /// What `allot ARGS` prints that makes a token.
+    /// The token that `allot ARGS` prints.
     pub(crate) fn token(&self, args: &[&str]) -> String {
         self.by_admin(args).ok().trim().to_owned()
     }
@@ -88,7 +89,7 @@ impl Secured {
     pub(crate) fn start_role(&mut self, role: &str, flags: &[&str]) -> String {
         let args = [&[role, "--port=0"], flags].concat();
         let mut started = command(&args);
-        // A role that keeps nothing has its certificate there.
+        // A stateless component stores its certificate there.
         started.env("XDG_STATE_HOME", self.path("state"));
         let mut process = Process::start_command(started);
         let url = process.ready(role);
@@ -121,7 +122,7 @@ impl Secured {
         });
     }
 
-    /// Somebody with these rights, logged in.
+    /// Adds a user with these permissions, and logs in.
     pub(crate) fn person(&self, name: &str, rights: &[&str]) -> PathBuf {
         let token = self.token(&[&["user", "add", name], rights].concat());
         let file = self.path(&format!("{name}.pem"));
@@ -145,7 +146,8 @@ fn a_secured_cluster_lets_in_who_was_invited_as_far_as_he_may() {
     let mut cluster = Secured::begin();
     let agent = cluster.token(&["token", "add", "agent"]);
     cluster.start_agent(&["--join", &agent, "--tasks-end-with-agent"]);
-    // By a file, which `ps` does not show, and with a certificate that browsers know.
+    // Pass the token in a file, which `ps` does not show, and use a certificate that browsers
+    // trust.
     let token = cluster.path("token");
     let program = cluster.token(&["token", "add", "program", "services"]);
     std::fs::write(&token, format!("{program}\n")).unwrap();
@@ -164,7 +166,7 @@ fn a_secured_cluster_lets_in_who_was_invited_as_far_as_he_may() {
         (cluster.states("task") == ["TASK_RUNNING", "TASK_RUNNING"]).then_some(())
     });
 
-    // Nobody in the clear, nobody who does not say who he is, and both hear why.
+    // Plaintext and unauthenticated requests are both rejected with a reason.
     let url = format!("--master={}", cluster.url());
     let clear = finish(&mut command(&[&url, "node", "list"]));
     assert!(
@@ -175,7 +177,7 @@ fn a_secured_cluster_lets_in_who_was_invited_as_far_as_he_may() {
     assert_eq!(get(&format!("{}/metrics", cluster.url())).unwrap().0, 401);
     assert_eq!(get(&format!("{services}/v2/apps")).unwrap().0, 401);
 
-    // Alice has the shop, and nothing else.
+    // Alice has access to the shop and nothing else.
     let alice = cluster.person("alice", &["run:/shop", "run:eng"]);
     let who = cluster.by(&alice, &["whoami"]).ok();
     assert!(
@@ -202,7 +204,7 @@ fn a_secured_cluster_lets_in_who_was_invited_as_far_as_he_may() {
     );
     cluster.by(&alice, &["app", "rm", "/shop/web"]).ok();
 
-    // Half of a certificate's life is over: whatever she does next renews it.
+    // The certificate is past half of its lifetime, so her next command renews it.
     let held = std::fs::read_to_string(&alice).unwrap();
     let valid = held.lines().find(|l| l.starts_with("# valid: ")).unwrap();
     std::fs::write(&alice, held.replace(valid, "# valid: 1 2")).unwrap();
@@ -211,7 +213,7 @@ fn a_secured_cluster_lets_in_who_was_invited_as_far_as_he_may() {
     assert!(!renewed.contains("# valid: 1 2") && renewed != held);
     cluster.by(&alice, &["whoami"]).ok();
 
-    // The password of a machine that knows no certificates.
+    // A password, for a client that cannot use certificates.
     let password = cluster.token(&["user", "password", "alice"]);
     let ask_at = |url: &str, authority: &Path, user: &str| {
         let mut curl = Command::new("curl");
@@ -227,12 +229,12 @@ fn a_secured_cluster_lets_in_who_was_invited_as_far_as_he_may() {
     assert!(ask("alice:guess").contains("incorrect name or password"));
     assert!(ask(&format!("bob:{password}")).contains("incorrect name or password"));
 
-    // Somebody who is gone is gone at once, whatever he has.
+    // Removing a user revokes all of their credentials immediately.
     cluster.by_admin(&["user", "rm", "alice"]).ok();
     let gone = cluster.by(&alice, &["app", "list"]);
     assert!(gone.stderr.contains("was removed"), "{gone:?}");
 
-    // All of it was written down, and no secret anywhere.
+    // Everything is in the audit log, which contains no secrets.
     let audit = std::fs::read_to_string(cluster.path("master-0/audit.log")).unwrap();
     assert!(audit.contains(r#""object":"remove alice""#), "{audit}");
     let logs = cluster
@@ -284,7 +286,7 @@ fn a_cluster_in_the_clear_is_secured_with_its_tasks() {
         assert!(early.stderr.contains(shut_out), "{early:?}");
     }
 
-    // Each comes back with a certificate, on the same folder.
+    // Each component restarts with a certificate, on the same directory.
     for process in cluster.others.drain(..) {
         process.terminate();
     }
@@ -305,7 +307,7 @@ fn a_cluster_in_the_clear_is_secured_with_its_tasks() {
     eventually("nothing is left", || {
         cluster.states("task").is_empty().then_some(())
     });
-    // With its tasks, if there were any.
+    // Stop it together with its tasks, if it has any.
     cluster.others[0].signal("USR1");
     cluster.others[0].wait();
 }
@@ -339,14 +341,14 @@ fn masters_join_by_token_and_the_authority_changes_while_work_goes_on() {
     assert_eq!(authorities(&cluster), 2);
     works(&cluster);
 
-    // The first one dies, and another leads with its certificate of the new authority.
+    // The first master is killed, and another leads with its certificate from the new CA.
     cluster.masters[0].1.take().unwrap().kill_9();
     works(&cluster);
     cluster.agent_is_there();
     let old = cluster.by_admin(&["ca", "retire", "nobody"]);
     assert!(old.stderr.contains("allot ca show"), "{old:?}");
 
-    // It lost its disk, but not its certificate: so it knows whom it belongs to.
+    // It lost its disk but not its certificate, so it still knows its cluster.
     let (data, kept) = (cluster.path("master-0"), cluster.path("kept"));
     std::fs::create_dir(&kept).unwrap();
     for file in ["credentials.pem", "secret", "admin.pem"] {
@@ -437,7 +439,7 @@ fn wrong_tokens_and_credentials_say_what_to_do() {
     };
     assert!(join(&token[..40]).contains("HOST:PORT"));
     assert!(join(&token.replacen("ALLOT-1-", "ALLOT-1-0", 1)).contains("truncated or mistyped"));
-    // The token of one cluster, taken to another.
+    // The token of one cluster, used with another.
     let (word, _) = token.split_once('@').unwrap();
     let elsewhere = format!("{word}@127.0.0.1:{}", other.masters[0].0);
     assert!(join(&elsewhere).contains("not issued by this cluster"));
@@ -504,7 +506,8 @@ fn an_authority_of_ones_own_vouches_for_the_clusters() {
     eventually("who knows the site's authority believes the master", || {
         (asked("site.pem").code == 0).then_some(())
     });
-    // Those who know the cluster's own go on, and so does the authority that follows this one.
+    // Clients that trust the cluster's own CA keep working, and so does the next CA after a
+    // rotation.
     cluster.by_admin(&["ca", "show"]).ok();
     cluster.by_admin(&["ca", "rotate"]).ok();
     assert_eq!(asked("site.pem").code, 0);

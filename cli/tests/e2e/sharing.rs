@@ -1,4 +1,4 @@
-//! Weights, quotas, reservations, volumes and drains, as operators and frameworks meet them.
+//! Weights, quotas, reservations, volumes and drains, as operators and frameworks use them.
 
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ fn a_quota_holds_a_framework_back_and_why_says_so_with_numbers() {
         why.contains("its quota limits cpus to 1, and 1 are consumed"),
         "{why}"
     );
-    // The registry keeps it.
+    // The registry persists the quota.
     cluster.master.take().unwrap().kill_9();
     cluster.start_master();
     cluster.wait_for_agents();
@@ -153,7 +153,7 @@ fn a_reservation_survives_the_death_of_its_agent_and_of_the_master() {
     let mut other = Framework::subscribe(&cluster.url, "ops");
     let offer = other.offer();
     assert_eq!(offer.resources, "cpus:1;mem:512;disk:512".parse().unwrap());
-    // A framework that knows nothing of reservations is served from its own.
+    // A framework that is unaware of reservations is served from those of its role.
     let mut framework = Framework::subscribe(&cluster.url, "web");
     let offer = framework.offer();
     assert_eq!(offer.resources.cpus(), allotment_types::Fixed::units(3));

@@ -14,14 +14,14 @@ const AGENT: &str = "cpus:1;mem:2048";
 /// Halves the CPU time of a JVM that lives for seconds.
 const QUICK: &str = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC";
 
-/// Somebody with Spark in a virtual environment.
+/// A user with Spark in a virtual environment.
 struct Analyst {
     environment: PathBuf,
     folder: PathBuf,
 }
 
 impl Analyst {
-    /// With settings of his own, to which `allot spark conf` adds the cluster's.
+    /// Creates a user with their own settings, to which `allot spark conf` adds the cluster's.
     fn new(folder: &Path, allot: impl Fn(&[&str]) -> Ended) -> Self {
         let wheel = Command::new("bash")
             .arg(format!("{FILES}/wheel.sh"))
@@ -69,7 +69,7 @@ fn framework(cluster: &Cluster, flags: &[&str]) -> (Process, String) {
     (process, url)
 }
 
-/// Asks for an executor of the application `app` that sleeps; returns the answer.
+/// Requests a sleeping executor for the application `app`, and returns the response.
 fn post(url: &str, (namespace, name): (&str, &str), mut labels: Value, flags: &[&str]) -> Value {
     labels["spark-app-selector"] = json!("app");
     labels["spark-role"] = json!("executor");

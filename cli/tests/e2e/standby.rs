@@ -1,4 +1,4 @@
-//! Two processes of one framework: one leads, and when it dies or stands still the other goes on.
+//! Two processes of one framework: one leads, and the other takes over when it crashes or hangs.
 
 use serde_json::Value;
 
@@ -26,7 +26,7 @@ fn leads(url: &str) {
     });
 }
 
-/// The tasks of an app, once there are so many running.
+/// Waits until `n` tasks of an app are running, and returns them.
 #[track_caller]
 fn running(url: &str, app: &str, n: usize) -> Vec<String> {
     eventually("the app runs", || {
@@ -59,7 +59,7 @@ fn apps_and_deployments_go_on_when_the_leading_services_process_dies_or_stands_s
         ]))
         .ok();
     };
-    // By way of the standby. The second app finds no agent, so its deployment stays under way.
+    // Through the standby. The second app fits no agent, so its deployment stays in progress.
     let web = r#"{"id":"/web","cmd":"sleep 1000","cpus":0.1,"mem":16,"instances":3,"portDefinitions":[]}"#;
     add(&second_url, web);
     let tasks = running(&second_url, "web", 3);
@@ -95,7 +95,7 @@ fn apps_and_deployments_go_on_when_the_leading_services_process_dies_or_stands_s
         (json(&second_url, "/v2/deployments")?.as_array()?.is_empty()).then_some(())
     });
 
-    // One that stands still is replaced when its lease is over, and does no harm when it wakes.
+    // A hung leader is replaced when its lease expires, and does no harm when it resumes.
     let (_third, third_url) = services(&cluster);
     second.signal("STOP");
     leads(&third_url);
@@ -139,7 +139,7 @@ fn the_queue_goes_on_in_another_process_and_each_job_is_complete_once() {
                 log = jobs.log\nrequest_cpus = 0.25\nrequest_memory = 16 MB\nqueue 60\n";
     let log = cluster.folder.path().join("jobs.log");
     let ended = || batch::events(&log, "005 ");
-    // By way of the standby.
+    // Through the standby.
     let first_url = std::mem::replace(&mut cluster.batch, second_url.clone());
     cluster.submit(jobs).ok();
     eventually("some jobs have ended", || {
@@ -150,7 +150,7 @@ fn the_queue_goes_on_in_another_process_and_each_job_is_complete_once() {
     let (_third, third_url) = cluster.another_queue();
     assert_ne!(third_url, first_url);
 
-    // One that stands still keeps the queue's lock: nobody else can damage what it holds.
+    // A hung process keeps the queue's lock, so no other process can corrupt its data.
     cluster.batch = third_url.clone();
     cluster.submit(jobs).ok();
     eventually("more jobs have ended", || {

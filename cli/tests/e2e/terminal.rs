@@ -1,4 +1,4 @@
-//! What a person at a terminal gets: tables as wide as it, listings again and again, completions.
+//! Interactive terminal behaviour: tables that fit the width, repeated listings, and completions.
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};
@@ -10,7 +10,7 @@ use rustix::termios::{Winsize, tcsetwinsize};
 
 use crate::common::{Cluster, allot, command, finish};
 
-/// Both sides of a terminal of so many columns: ours and the program's.
+/// Both sides of a pseudo-terminal with this many columns: the test's and the program's.
 fn terminal(columns: u16) -> (OwnedFd, OwnedFd) {
     let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
     let ours = openpt(flags).unwrap();
@@ -26,7 +26,7 @@ fn terminal(columns: u16) -> (OwnedFd, OwnedFd) {
     (ours, device)
 }
 
-/// What `allot ARGS` prints on a terminal of so many columns, without colours.
+/// The output of `allot ARGS` on a terminal with this many columns, without colours.
 fn on_terminal(cluster: &Cluster, columns: u16, args: &[&str]) -> String {
     let (ours, device) = terminal(columns);
     let mut allot = command(args);
@@ -36,10 +36,10 @@ fn on_terminal(cluster: &Cluster, columns: u16, args: &[&str]) -> String {
         .stdin(Stdio::null())
         .stdout(Stdio::from(device));
     let mut child = allot.spawn().unwrap();
-    // Our copy of the other side, or reading would never end.
+    // Close our copy of the program's side, or reading would never end.
     drop(allot);
     let mut shown = Vec::new();
-    // A terminal that nobody writes to any more answers with an error.
+    // Reading a terminal whose other side is closed returns an error.
     let _closed = File::from(ours).read_to_end(&mut shown);
     assert!(child.wait().unwrap().success(), "{args:?}");
     String::from_utf8(shown).unwrap().replace("\r\n", "\n")
@@ -94,7 +94,7 @@ fn a_run_at_a_terminal_is_typed_to_and_exits_as_its_command_does() {
             shown.push_str(&String::from_utf8_lossy(&buffer[..n]));
         }
     };
-    // The first prompt too, though the shell was there before us.
+    // The first prompt is shown too, although the shell started before the attachment.
     let is_root = nix::unistd::geteuid().is_root();
     sees(&mut ours, if is_root { "# " } else { "$ " });
     ours.write_all(b"stty size; echo $((40 + 2)); exit 5\n")
@@ -103,7 +103,7 @@ fn a_run_at_a_terminal_is_typed_to_and_exits_as_its_command_does() {
     assert_eq!(child.wait().unwrap().code(), Some(5));
 }
 
-/// What bash offers for `line` with the cursor at its end.
+/// The completions that bash offers for `line` with the cursor at its end.
 fn completed(line: &[&str], master: &str) -> Vec<String> {
     let script = allot(&["completions", "bash"]).ok();
     let test = r#"

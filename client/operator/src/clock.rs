@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-/// Now.
+/// The current monotonic time.
 #[expect(
     clippy::disallowed_methods,
     reason = "the command line is an edge; nothing it decides is replayed"

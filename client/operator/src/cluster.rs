@@ -11,11 +11,12 @@ use crate::rpc::{self, Peer};
 /// Reaches one cluster with the credentials of this process. It holds no connection.
 #[derive(Debug, Clone)]
 pub struct ClusterClient {
-    /// The masters' addresses, `http://host:port` without a slash at the end, with commas between.
+    /// The masters' addresses, comma-separated, each as `http://host:port` without a trailing
+    /// slash.
     pub master: String,
-    /// The same as a list.
+    /// The same addresses as a list.
     pub masters: Vec<String>,
-    /// Somebody named them: then nothing may happen to another cluster.
+    /// Whether the masters were specified. If so, the command must not act on any other cluster.
     pub is_named: bool,
     /// The address of the services framework, which replaces discovery.
     pub services: Option<String>,
@@ -31,11 +32,11 @@ impl ClusterClient {
         (self.on_note)(text);
     }
 
-    /// Where the services framework serves, without a slash at the end.
+    /// The URL of the services framework, without a trailing slash.
     ///
     /// # Errors
-    /// [`Failure::Unreachable`] when it served where the master says, and does not any more, or when
-    /// the masters that were named do not know it.
+    /// [`Failure::Unreachable`] if it no longer responds at its registered address, or if the
+    /// specified masters do not know it.
     pub async fn services_url(&self) -> Result<String, Failure> {
         match &self.services {
             Some(url) => Ok(url.clone()),
@@ -43,7 +44,7 @@ impl ClusterClient {
         }
     }
 
-    /// Where the batch framework serves, without a slash at the end.
+    /// The URL of the batch framework, without a trailing slash.
     ///
     /// # Errors
     /// As [`Self::services_url`].
@@ -59,7 +60,8 @@ impl ClusterClient {
         Ok(self.find_operator().await?)
     }
 
-    /// The same, for those who must tell why there is none.
+    /// A client of the master's operator API, with a typed error for callers that must report the
+    /// cause.
     pub async fn find_operator(&self) -> Result<OperatorClient<Leader>, Failure> {
         let operator = OperatorClient::new(self.leader().await?);
         Ok(operator.max_decoding_message_size(allotment_proto::ANSWER_LEN_MAX))
@@ -75,14 +77,14 @@ impl ClusterClient {
         Leader::find(&self.masters, self.on_note).await
     }
 
-    /// What a call that the master refused means for the user.
+    /// Converts the status of a failed call to the master into an error for the user.
     pub fn refused(&self, status: &tonic::Status) -> anyhow::Error {
         rpc::refused(Peer::Master, &self.master, status)
     }
 }
 
-/// `host:port`, `http://host:port/` and `http://host:port` are one address, and so is `https://`:
-/// whoever has credentials speaks TLS.
+/// Normalizes an address: `host:port`, `http://host:port/` and `http://host:port` are equivalent.
+/// So is `https://`, because a client with credentials always uses TLS.
 pub fn base_url(given: &str) -> String {
     let trimmed = given.trim_end_matches('/');
     if let Some(place) = trimmed.strip_prefix("https://") {

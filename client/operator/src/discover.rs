@@ -1,11 +1,12 @@
-//! Where a framework serves: the masters know it from its registration.
+//! Finds a framework's address from its registration with the masters.
 //!
-//! One that died and was started elsewhere is known by its old address for a moment, and one whose
-//! connection to the masters broke still serves where it did. So an address that is not connected
-//! is tried, and while nobody answers there the next registration is waited for.
+//! A framework that died and was restarted elsewhere briefly keeps its old address, while one that
+//! lost its connection to the masters still serves at the same address. The address of a
+//! disconnected framework is therefore probed, and if it does not respond, the next registration is
+//! awaited.
 //!
-//! The default addresses on this machine are for those who named no cluster: what serves there may
-//! belong to any.
+//! The default addresses on this machine are used only if no cluster was specified, because a
+//! process there may belong to any cluster.
 
 use std::time::Duration;
 
@@ -19,32 +20,32 @@ use crate::failure::Failure;
 use crate::leader::{Leader, RETRY_TIMEOUT};
 use crate::rpc::Peer;
 
-/// How long the masters may take to say where a framework serves before the default is used.
+/// How long the masters may take to respond before the default address is used.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a framework that is not connected is waited for: a restart takes less.
+/// How long to wait for a disconnected framework. A restart takes less.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(3);
-/// Between two looks.
+/// The interval between two queries.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How long a connection to an old address may take.
+/// The timeout for connecting to an old address.
 const TRY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What the masters know of a framework's address.
+/// A framework's address as the masters know it.
 #[derive(Debug, PartialEq)]
 enum Known {
-    /// It is connected and serves there.
+    /// It is connected and has this address.
     Here(String),
-    /// It served there when it was last connected.
+    /// It had this address when it was last connected.
     Before(String),
-    /// Nothing.
+    /// No address is registered.
     Nothing,
 }
 
-/// The address of the framework `name`. Where no master was named and none answers or knows it, the
-/// default on this machine.
+/// The address of the framework `name`. If no master was specified and none responds or knows the
+/// framework, returns the default on this machine.
 ///
 /// # Errors
-/// [`Failure::Unreachable`] when it is known, but is not there any more, or when the masters that
-/// were named do not answer or do not know it.
+/// [`Failure::Unreachable`] if it is registered but no longer responds, or if the specified masters
+/// do not respond or do not know it.
 pub async fn framework(
     ctx: &ClusterClient,
     peer: Peer,
@@ -65,7 +66,7 @@ pub async fn framework(
     }
 }
 
-/// Where the masters know the framework to be; waits a while for one that is about to come back.
+/// Asks the masters for the framework's address, waiting briefly for one that is restarting.
 async fn find(
     operator: &mut OperatorClient<Leader>,
     ctx: &ClusterClient,
@@ -107,7 +108,7 @@ async fn ask(operator: &mut OperatorClient<Leader>, name: &str) -> Result<Known,
 fn known(frameworks: &[FrameworkView], name: &str) -> Known {
     let named = frameworks.iter().filter(|f| f.name == name);
     let serving = named.filter_map(|f| Some((f, f.webui_url.as_deref().map(base_url)?)));
-    // The connected one; else the one that was there last.
+    // Prefer the connected one, and otherwise the most recently connected.
     let best = serving.max_by(|(a, _), (b, _)| {
         let connected = |f: &FrameworkView| f.state == "connected";
         connected(a)
@@ -121,7 +122,7 @@ fn known(frameworks: &[FrameworkView], name: &str) -> Known {
     }
 }
 
-/// Whether somebody listens at `http://host:port`.
+/// Whether `http://host:port` accepts connections.
 async fn answers(url: &str) -> bool {
     let place = url.split_once("://").map_or(url, |(_, place)| place);
     let place = place.split('/').next().unwrap_or(place);

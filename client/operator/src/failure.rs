@@ -8,10 +8,10 @@ pub enum Failure {
     /// A flag, an argument or an input file is wrong and nothing was done.
     #[error("{0}")]
     Usage(String),
-    /// What was named does not exist.
+    /// The named object does not exist.
     #[error("{0}")]
     NotFound(String),
-    /// Nobody answers; the text has the address, the cause and what to do.
+    /// The peer does not respond. The text has the address, the cause and the fix.
     #[error("{0}")]
     Unreachable(String),
 }
@@ -27,12 +27,12 @@ impl Failure {
     }
 }
 
-/// Settings that contradict each other are wrong usage, not a failure.
+/// Makes a usage error: contradictory settings are wrong usage, not a failure.
 pub fn usage(error: impl fmt::Display) -> anyhow::Error {
     Failure::Usage(error.to_string()).into()
 }
 
-/// Whether it means that nobody reads what we print.
+/// Whether the error means that the reader of the output closed the pipe.
 pub fn is_closed_pipe(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| {
         cause

@@ -6,7 +6,7 @@ use anyhow::Context as _;
 
 use crate::failure::usage;
 
-/// Where programs keep what lasts and is no setting (XDG base directory specification).
+/// The directory for a component's persistent state (XDG base directory specification).
 pub fn state_folder(role: &str) -> anyhow::Result<PathBuf> {
     let absolute = |name| {
         std::env::var_os(name)
@@ -31,7 +31,7 @@ pub fn hostname() -> String {
         .unwrap_or_else(|| "localhost".to_owned())
 }
 
-/// Makes a folder with its parents.
+/// Creates a directory and its parents.
 pub fn make_folder(folder: &std::path::Path) -> anyhow::Result<()> {
     std::fs::create_dir_all(folder).with_context(|| {
         format!(

@@ -1,7 +1,7 @@
-//! A small HTTP client for the REST APIs of the frameworks, with errors as sentences.
+//! A small HTTP client for the REST APIs of the frameworks, with readable errors.
 //!
-//! One connection per request: a command makes a handful. TLS is for those who have credentials; redirects are
-//! not known here.
+//! It opens one connection per request, because a command makes only a few. It uses TLS if the
+//! process has credentials, and does not follow redirects.
 
 use std::time::Duration;
 
@@ -17,20 +17,20 @@ use crate::failure::Failure;
 use crate::message;
 use crate::rpc::{ANSWER_TIMEOUT, Peer};
 
-/// The largest answer that is read into memory: a listing of 100,000 jobs fits.
+/// The largest response that is read into memory. A listing of 100,000 jobs fits.
 const BODY_LEN_MAX: usize = 256 * 1024 * 1024;
 
-/// As long as for gRPC.
+/// The same timeout as for gRPC.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// An answer, read whole.
+/// A response with its complete body.
 #[derive(Debug, Clone)]
 pub struct Reply {
     /// Its status.
     pub status: StatusCode,
     /// Its body.
     pub body: Bytes,
-    /// The deployment that it began: header `Marathon-Deployment-Id`.
+    /// The deployment that the request started, from the header `Marathon-Deployment-Id`.
     pub deployment: Option<String>,
 }
 
@@ -60,8 +60,8 @@ impl Reply {
         })
     }
 
-    /// The reply itself when its status is 2xx, else an error that carries the server's own
-    /// sentence: 404 is "no such thing" (exit 3), other 4xx are wrong input (exit 2), 5xx failed.
+    /// Returns the reply if its status is 2xx, and otherwise an error with the server's message.
+    /// 404 is not found (exit 3), other 4xx are usage errors (exit 2), and 5xx are failures.
     pub fn ok(self) -> anyhow::Result<Self> {
         if self.status.is_success() {
             return Ok(self);
@@ -81,7 +81,8 @@ impl Reply {
         })
     }
 
-    /// What the server says: `message` (and Marathon's `details`) of a JSON body, else its text.
+    /// The server's message: `message` (and Marathon's `details`) of a JSON body, or else the
+    /// body's text.
     fn sentence(&self) -> String {
         let text = || String::from_utf8_lossy(&self.body).trim().to_owned();
         let Ok(json) = serde_json::from_slice::<serde_json::Value>(&self.body) else {
@@ -108,7 +109,7 @@ impl Reply {
     }
 }
 
-/// Asks and reads the whole answer, whatever its status. `url` is absolute.
+/// Sends a request and reads the whole response, whatever its status. `url` is absolute.
 pub async fn request(
     peer: Peer,
     method: Method,
@@ -135,7 +136,7 @@ pub async fn read(response: Response<Incoming>, url: &str) -> anyhow::Result<Rep
     })
 }
 
-/// Asks and hands over the answer as it comes in, for streams. A body is sent as JSON.
+/// Sends a request and returns the response with a streaming body. A request body is sent as JSON.
 pub async fn open(
     peer: Peer,
     method: Method,

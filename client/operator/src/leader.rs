@@ -1,7 +1,7 @@
 //! A connection to the leading master that follows a change of leader.
 //!
-//! A call is repeated at the next leader if it certainly had no effect, or if repeating it is
-//! harmless. Any other call fails with an error that says that it may have been applied.
+//! A call is retried at the next leader if it certainly had no effect, or if it is idempotent. Any
+//! other call fails with an error that says that it may have been applied.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::failure::Failure;
 use crate::master::agree;
 use crate::{clock, rpc};
 
-/// How long a call is repeated: many elections, or the restart of a single master.
+/// How long a call is retried: enough for many elections, or for the restart of a single master.
 pub const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -144,7 +144,7 @@ fn of_transport(error: &(dyn Error + 'static)) -> Option<Interrupted> {
     Some(Interrupted::MaybeApplied)
 }
 
-/// Whether a method only reads, or sets a value whatever it was before.
+/// Whether a method is idempotent: it only reads, or sets a value regardless of the previous one.
 fn is_repeatable(path: &str) -> bool {
     let method = path.rsplit('/').next().unwrap_or_default();
     let sets = [

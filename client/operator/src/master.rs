@@ -21,7 +21,7 @@ pub async fn masters(ctx: &ClusterClient) -> anyhow::Result<Vec<MasterView>> {
     Ok(status.into_inner().masters)
 }
 
-/// A master that takes longer is of no use to the others either.
+/// A master that takes longer to respond is of no use to the other masters either.
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why a master did not report its status.
@@ -48,7 +48,7 @@ pub async fn status_of(url: &str) -> Result<MasterStatus, MasterStatusError> {
     asked.unwrap_or(Err(MasterStatusError::Timeout))
 }
 
-/// Each member of a cluster, with its status or why it has none.
+/// Each member of a cluster, with its status or the error from querying it.
 pub type Answers = Vec<(MasterView, Result<MasterStatus, MasterStatusError>)>;
 
 /// The status of the first master that responds, and of every master that it lists.

@@ -6,7 +6,7 @@ use allotment_proto::allot::WaitReason;
 
 /// Whether a 404 is about an app and names no command to run.
 pub(crate) fn is_bare_unknown_app(message: &str) -> bool {
-    // Marathon's words for it, which say no more.
+    // Marathon's message, which gives no hint, so add one.
     message.starts_with("App ") && !message.contains('`')
 }
 

@@ -1,4 +1,4 @@
-//! gRPC to the roles, with errors as sentences.
+//! gRPC connections to the components, with readable errors.
 
 use std::time::Duration;
 
@@ -10,20 +10,20 @@ use tonic::transport::Channel;
 
 use crate::failure::Failure;
 
-/// Long enough for a busy master far away, short enough for a person to wait.
+/// Long enough for a busy, distant master, and short enough for a user to wait.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A peer that accepts a call and then says nothing is as good as gone. Streams go on for as long
-/// as they like once they have begun.
+/// A peer that accepts a call but does not respond within this time counts as unreachable. A stream
+/// has no time limit once it has started.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What the channel's timeout answers in the peer's place.
+/// The status message that the channel produces on a timeout.
 const TIMED_OUT: &str = "Timeout expired";
 
-/// So that following a log or events ends when the peer's machine is gone.
+/// The keep-alive interval, so that following a log or events ends when the peer's machine fails.
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
 
-/// Whom a command tried to reach, for the sentence when nobody answers.
+/// The component that a command tried to reach, for the error message when it does not respond.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Peer {
     Master,
@@ -39,7 +39,7 @@ pub enum Peer {
 }
 
 impl Peer {
-    /// What it shows that it is, where there are certificates.
+    /// The identity kind that its certificate must have, in a secured cluster.
     pub const fn kind(self) -> Kind {
         match self {
             Self::Master => Kind::Master,
@@ -54,13 +54,13 @@ impl Peer {
         }
     }
 
-    /// The sentence when nobody answers at `url`.
+    /// The error for a peer that does not respond at `url`.
     pub fn unreachable(self, url: &str, cause: &str) -> Failure {
         let (who, advice) = self.described();
         Failure::Unreachable(format!("cannot reach {who} at {url}: {cause}; {advice}"))
     }
 
-    /// Who it is, and what to do when it is not there.
+    /// The peer's name, and advice for when it is unreachable.
     const fn described(self) -> (&'static str, &'static str) {
         match self {
             Self::Master => (
@@ -106,7 +106,7 @@ impl Peer {
 /// Opens a channel to `url`.
 ///
 /// # Errors
-/// [`Failure::Usage`] when `url` is none, [`Failure::Unreachable`] when nobody answers.
+/// [`Failure::Usage`] if `url` is invalid, [`Failure::Unreachable`] if the peer does not respond.
 pub async fn connect(peer: Peer, url: &str) -> Result<Channel, Failure> {
     connect_with_timeout(peer, url, ANSWER_TIMEOUT).await
 }
@@ -135,7 +135,7 @@ pub async fn connect_with_timeout(
     connected.map_err(|error| peer.unreachable(url, &innermost(&error)))
 }
 
-/// A person who looks for the leader, and names the masters to follow.
+/// The leader search of a CLI command, with errors written for its user.
 #[derive(Debug)]
 pub struct Person;
 
@@ -163,15 +163,15 @@ impl Seeker for Person {
     }
 }
 
-/// Opens a channel to the leader, by the first of `masters` that knows the way.
+/// Opens a channel to the leader, through the first of `masters` that knows it.
 ///
 /// # Errors
-/// [`Failure::Usage`] when an address is none, [`Failure::Unreachable`] when nobody leads.
+/// [`Failure::Usage`] if an address is invalid, [`Failure::Unreachable`] if there is no leader.
 pub async fn leader(masters: &[String]) -> Result<Channel, Failure> {
     Ok(find_leader(masters).await?.channel)
 }
 
-/// The same with what the leader said of the cluster.
+/// Like `leader`, but also returns the leader's description of the cluster.
 ///
 /// # Errors
 /// As [`leader`].
@@ -186,9 +186,9 @@ pub async fn find_leader(masters: &[String]) -> Result<Found, Failure> {
     Err(all_of(failures))
 }
 
-/// What each of several masters had to say, with the advice once.
+/// Combines the errors of several masters, with the advice only once.
 fn all_of(mut failures: Vec<Failure>) -> Failure {
-    // An address that is none has to be mended first.
+    // An invalid address must be fixed first.
     if let Some(wrong) = failures
         .extract_if(.., |f| matches!(f, Failure::Usage(_)))
         .next()
@@ -208,7 +208,7 @@ fn all_of(mut failures: Vec<Failure>) -> Failure {
     Failure::Unreachable(text + &last.to_string())
 }
 
-/// What a refused call means for the user.
+/// Converts the status of a failed call into an error for the user.
 pub fn refused(peer: Peer, url: &str, status: &tonic::Status) -> anyhow::Error {
     let message = status.message().to_owned();
     match status.code() {

@@ -23,8 +23,8 @@ pub async fn list(
         .tasks)
 }
 
-/// The one task that `asked` names, live or lately ended. Of several runs of one id the latest
-/// counts, which the master lists first.
+/// The one live or recently ended task that `asked` names. Of several runs with one id, the latest
+/// is used, which the master lists first.
 pub async fn find(ctx: &ClusterClient, asked: &str) -> anyhow::Result<TaskView> {
     let mut tasks = list(ctx, Some(asked), true).await?;
     let mut seen = std::collections::BTreeSet::new();

@@ -9,14 +9,14 @@ use crate::failure::Failure;
 /// The amount of `name`, reserved or not; zero when absent.
 pub fn scalar(view: &ResourcesView, name: &str) -> f64 {
     let named = view.scalars.iter().filter(|scalar| scalar.name == name);
-    // Not `sum`, which makes -0 of nothing.
+    // Not `sum`, which returns -0 for an empty iterator.
     named.fold(0.0, |all, scalar| all + scalar.value)
 }
 
-/// Finds what the user means: a whole id or name, else the unique beginning of an id.
+/// Finds an object by its exact id or name, or else by a unique id prefix.
 ///
 /// # Errors
-/// [`Failure::NotFound`] for nothing, [`Failure::Usage`] when several fit.
+/// [`Failure::NotFound`] if nothing matches, [`Failure::Usage`] if several do.
 pub fn pick<'a, T>(
     kind: &str,
     asked: &str,
@@ -43,7 +43,7 @@ pub fn pick<'a, T>(
         [] => {
             let known: BTreeSet<&str> = things.iter().map(|thing| names(thing).1).collect();
             let known = match known.len() {
-                // Of many a list is better.
+                // With many candidates, the list command is more useful.
                 0 | 6.. => String::new(),
                 _ => format!(" among {}", Vec::from_iter(known).join(", ")),
             };
@@ -63,7 +63,7 @@ pub fn pick<'a, T>(
     }
 }
 
-/// A size for people: `512 MiB`, `1.5 GiB`, from MiB.
+/// Formats a size in MiB for humans: `512 MiB`, `1.5 GiB`.
 pub fn mib(mib: f64) -> String {
     match mib {
         m if m >= 1024.0 * 1024.0 => format!("{} TiB", short(m / 1024.0 / 1024.0)),
@@ -76,7 +76,7 @@ pub fn mib(mib: f64) -> String {
 pub fn short(number: f64) -> String {
     let text = format!("{number:.2}");
     let text = text.trim_end_matches('0').trim_end_matches('.');
-    // Of what rounds to nothing no sign is left.
+    // Drop the sign of a negative number that rounds to zero.
     if text == "-0" { "0" } else { text }.to_owned()
 }
 

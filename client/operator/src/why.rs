@@ -12,7 +12,7 @@ use crate::apps::{self, AppsRequest};
 use crate::failure::Failure;
 use crate::rpc::{self, Peer};
 
-/// What the services framework says of an app.
+/// The services framework's explanation of an app.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct WhyApp {
     pub lines: Vec<String>,
@@ -25,7 +25,7 @@ pub async fn why_app(ctx: &ClusterClient, id: &str) -> anyhow::Result<WhyApp> {
     apps::send(&url, &AppsRequest::why(id), None).await?.json()
 }
 
-/// Asks about one job; of a whole cluster, about the first that is not running.
+/// Explains one job. For a whole cluster, explains the first job that is not running.
 pub async fn why_job(
     ctx: &ClusterClient,
     (cluster, proc): (u32, Option<u32>),

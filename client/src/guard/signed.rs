@@ -34,7 +34,7 @@ impl AuthContext {
     /// certificate, and the cluster is secured.
     pub fn is_signed(&self, head: &Parts) -> bool {
         let certified = self.peer.as_ref().map(|peer| &peer.certified);
-        // `Guard::of_headers` ignores the header of a request that a stranger forwarded.
+        // `Guard::of_headers` ignores the header of a request that an untrusted peer forwarded.
         let is_ignored = self.authorization.is_none() && head.headers.contains_key(super::ASKED_BY);
         matches!(certified, None | Some(Certified::Nobody))
             && !is_ignored
@@ -104,7 +104,7 @@ impl SignedRequest<'_> {
         Err(denied(why))
     }
 
-    /// Returns the door of the key's owner. `uri` is the URI as the client sent it.
+    /// Returns the auth context of the key's owner. `uri` is the URI as the client sent it.
     ///
     /// # Errors
     /// The signature does not match, or the key has just been revoked.

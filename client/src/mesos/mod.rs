@@ -1,7 +1,8 @@
-//! What the Mesos HTTP APIs of masters and agents share.
+//! Code that the Mesos HTTP APIs of masters and agents share.
 //!
 //! - this file: errors, paths and query strings.
-//! - `codec`: JSON or protobuf, as the headers ask. `body`: requests and responses in bounded memory.
+//! - `codec`: JSON or protobuf, as the headers request. `body`: requests and responses in bounded
+//!   memory.
 //! - [`process`]: the version, flags, metrics and logging level of this process.
 //! - [`semantics`]: marks the launches of frameworks that expect Mesos' status updates.
 

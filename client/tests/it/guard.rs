@@ -49,7 +49,7 @@ impl Site {
         basic("alice", &password.await)
     }
 
-    /// The request at `door`, after the holder of `by` has forwarded it.
+    /// The auth context of a request after the holder of `by` has forwarded it.
     fn forwarded(
         &self,
         door: &AuthContext,

@@ -1,4 +1,4 @@
-//! The stream to a master: being opened, open or closed.
+//! The stream to a master, which is opening, open or closed.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -19,7 +19,7 @@ use crate::{channel, leader};
 pub(super) type Events = Box<ReadyChunks<Streaming<scheduler::Event>>>;
 pub(super) type Opened = Result<Events, NotOpened>;
 
-/// Why a stream could not be opened.
+/// The reason why a stream could not be opened.
 pub(super) struct NotOpened {
     pub(super) reason: String,
     /// The master rejected the credentials or the permissions.
@@ -42,7 +42,7 @@ pub(super) enum Link {
     },
 }
 
-/// What the link had to say.
+/// An event of the link.
 pub(super) enum Heard {
     Opened(Opened),
     Batch(Vec<Result<scheduler::Event, tonic::Status>>),
@@ -66,7 +66,7 @@ impl Link {
     }
 }
 
-/// Finds the leader by `master`, and says `calls` to it.
+/// Finds the leader through `master`, and streams `calls` to it.
 pub(super) async fn open(
     master: &str,
     masters: &[String],
@@ -82,7 +82,7 @@ pub(super) async fn open(
         SchedulerClient::new(leader.channel).max_decoding_message_size(MESSAGE_LEN_MAX);
     let mut request = tonic::Request::new(ReceiverStream::new(calls));
     if let Some(term) = term {
-        // Should it arrive in another term, it is not for that leader.
+        // If the request arrives in another term, it is not meant for that leader.
         request.metadata_mut().insert(TERM, term.into());
     }
     match client.connect(request).await {

@@ -1,5 +1,5 @@
-//! A call that is larger than a master accepts would cost the framework its connection, and again
-//! after every reconnection. So an ACCEPT leaves tasks out until it fits.
+//! Removes tasks from an ACCEPT until it fits. A call that is larger than a master accepts would
+//! break the framework's connection, again after every reconnection.
 
 use allotment_proto::mesos::offer::operation;
 use allotment_proto::mesos::task_status::{Reason, Source};
@@ -8,7 +8,8 @@ use allotment_proto::scheduler::{Call, Event, event};
 use allotment_proto::{CALL_LEN_MAX, TASK_LEN_MAX};
 use prost::Message;
 
-/// Leaves out what is too much, from the end; returns what the master would say of it.
+/// Removes the excess tasks, starting at the end. Returns the updates that the master would send
+/// for them.
 pub(super) fn shrink(call: &mut Call) -> Vec<Event> {
     if call.accept.is_none() {
         return Vec::new();
@@ -24,7 +25,8 @@ pub(super) fn shrink(call: &mut Call) -> Vec<Event> {
         match operation.r#type() {
             operation::Type::Launch => {
                 let tasks = operation.launch.take().unwrap_or_default().task_infos;
-                // Those that no master takes go first: without them the others may fit.
+                // Tasks that no master accepts are removed first, because the others may fit
+                // without them.
                 let (mut kept, huge): (Vec<_>, Vec<_>) = tasks
                     .into_iter()
                     .partition(|task| task.encoded_len() <= TASK_LEN_MAX);
@@ -41,7 +43,7 @@ pub(super) fn shrink(call: &mut Call) -> Vec<Event> {
                 }
                 operation.launch = Some(operation::Launch { task_infos: kept });
             }
-            // A group starts whole or not at all.
+            // A group is launched as a whole or not at all.
             operation::Type::LaunchGroup => {
                 excess = excess.saturating_sub(operation.encoded_len());
                 let group = operation.launch_group.take();

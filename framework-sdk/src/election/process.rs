@@ -1,7 +1,7 @@
-//! Which process a candidate is, and whether it is dead.
+//! Identifies a candidate's process, and detects whether it is dead.
 //!
-//! A process of this machine that has ended will never do anything again, so nobody has to wait
-//! for its lease. A stopped one is not dead.
+//! A process on this machine that has exited can never act again, so there is no need to wait for
+//! its lease. A suspended process is not dead.
 
 use std::fs;
 
@@ -10,7 +10,7 @@ use nix::errno::Errno;
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
 
-/// This process as a candidate who serves at `url`.
+/// The candidate record of this process, which serves at `url`.
 pub(super) fn own(url: String) -> allot::Candidate {
     let pid = std::process::id();
     allot::Candidate {
@@ -23,13 +23,13 @@ pub(super) fn own(url: String) -> allot::Candidate {
     }
 }
 
-/// Whether `other` ran in this run of this machine, where its number means the same as here.
+/// Whether `other` ran in the same boot and pid namespace, so that its pid is meaningful here.
 pub(super) fn is_neighbour(own: &allot::Candidate, other: &allot::Candidate) -> bool {
     let known = own.boot_id.is_some() && own.pid_namespace.is_some();
     known && own.boot_id == other.boot_id && own.pid_namespace == other.pid_namespace
 }
 
-/// Whether `other` is certainly dead. In doubt it is not.
+/// Whether `other` is certainly dead. Returns false if in doubt.
 pub(super) fn is_dead(own: &allot::Candidate, other: &allot::Candidate) -> bool {
     let (Some(pid), Some(started)) = (other.pid, other.started) else {
         return false;
@@ -40,11 +40,12 @@ pub(super) fn is_dead(own: &allot::Candidate, other: &allot::Candidate) -> bool 
     if !is_neighbour(own, other) {
         return false;
     }
-    // No signal, only the question. A number that nobody has; `/proc` may hide those of others.
+    // Sends no signal, and only tests whether the pid exists. `/proc` may hide other users'
+    // processes.
     if kill(Pid::from_raw(number), None) == Err(Errno::ESRCH) {
         return true;
     }
-    // The number may have been given to another process since.
+    // The pid may have been reused by another process.
     stat(pid).is_some_and(|stat| stat.started != started || stat.ended)
 }
 
@@ -55,10 +56,10 @@ struct Stat {
 
 fn stat(pid: u32) -> Option<Stat> {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name stands in brackets and may hold anything, brackets too.
+    // The name is in parentheses and may contain anything, including parentheses.
     let (_, rest) = text.rsplit_once(')')?;
     let mut fields = rest.split_ascii_whitespace();
-    // The third field: a zombie has ended and waits to be counted.
+    // The third field is the state. A zombie has exited and waits to be reaped.
     let ended = matches!(fields.next()?, "Z" | "X" | "x");
     let started = fields.nth(18)?.parse().ok()?;
     Some(Stat { started, ended })

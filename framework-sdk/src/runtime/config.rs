@@ -36,7 +36,7 @@ pub struct Config {
     pub response_timeout: Option<Duration>,
 }
 
-/// Why a framework process did not start.
+/// The reason why a framework process did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The subscription is invalid.

@@ -1,4 +1,4 @@
-//! What `allot` needs to know to ship a framework.
+//! The description that `allot` needs to ship a framework.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -35,17 +35,17 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(3);
 /// With more effects and calls waiting, requests are left in their connections.
 const BACKLOG_MAX: usize = 100_000;
 
-/// Why a term ended or did not start.
+/// The reason why a term ended or did not start.
 #[derive(Debug)]
 pub(super) enum End {
     Stopped,
-    /// Another process leads, or may.
+    /// Another process is the leader, or may be.
     Lost(String),
     /// Another process holds the storage's lock.
     Locked(String),
     /// An operator asked for another leader, and waits for the response.
     Abdicated(Reply<()>),
-    /// A request's records did not fit, and its client was told. The core must be loaded again.
+    /// A request's records did not fit, and its client got an error. The core must be loaded again.
     RequestRejected(LimitError),
     /// Other records did not fit, and may not fit the next time either.
     Unwritable(String),
@@ -56,7 +56,7 @@ type Written<S> = (
     Result<Option<(usize, LimitError)>, StorageError>,
 );
 
-/// A commit in flight, and what follows it.
+/// A commit in flight, and the effects that wait for it.
 struct Commit<S: Service> {
     write: BoxFuture<'static, Written<S>>,
     marks: Vec<Mark>,
@@ -130,7 +130,7 @@ impl<S: Service> Driver<S> {
     /// Runs until it is interrupted or replaced.
     ///
     /// # Errors
-    /// Why no process of this framework can continue.
+    /// The reason why no process of this framework can continue.
     pub(super) async fn run(
         mut self,
         interrupted: Pin<&mut (impl Future<Output = End> + Send)>,
@@ -199,7 +199,7 @@ impl<S: Service> Driver<S> {
             {
                 return Ok(end);
             }
-            // Whatever else has arrived shares the commit.
+            // All other inputs that have arrived share the commit.
             if events.is_empty() {
                 let _any = self
                     .context

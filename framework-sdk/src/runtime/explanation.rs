@@ -14,7 +14,8 @@ pub const RECENT: Duration = Duration::from_secs(15 * 60);
 pub struct Query {
     /// The id or name of one unit of work. `None` lists everything that waits or fails.
     pub subject: Option<String>,
-    /// Who asks. Under [`Access::PerObject`](super::Access::PerObject), omit what they may not view.
+    /// The caller. Under [`Access::PerObject`](super::Access::PerObject), omit what they may not
+    /// view.
     pub caller: Caller,
 }
 
@@ -22,7 +23,7 @@ pub struct Query {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Explanation {
-    /// What it is, such as `app`.
+    /// The kind of work, such as `app`.
     pub kind: String,
     /// The subject that selects it.
     pub id: String,

@@ -19,9 +19,9 @@ use super::config::Config;
 use super::failure::Failure;
 use crate::security::{ASKED_BY, AuthContext, Kind, Pool, sigv4};
 
-/// A leader that takes longer to accept a connection is stopped, cut off or gone.
+/// A leader that takes longer to accept a connection is suspended, partitioned or dead.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// So is one that does not answer pings for this long.
+/// A leader that does not respond to pings for this long is also considered lost.
 const KEEPALIVE: Duration = Duration::from_secs(5);
 /// Added to the leader's own timeout, so that its error arrives first.
 const MARGIN: Duration = Duration::from_secs(1);
@@ -66,7 +66,7 @@ pub async fn read_body(headers: &HeaderMap, body: Body, limit: usize) -> Result<
     }
 }
 
-/// Why the leader did not respond.
+/// The reason why the leader did not respond.
 pub(super) enum Unanswered {
     /// It never got the request.
     NotReached(Failure),

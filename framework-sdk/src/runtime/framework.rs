@@ -25,7 +25,7 @@ pub enum Input<Request, Notice> {
     Request(RequestId, Request),
     /// The client of this streaming request has disconnected or fallen too far behind.
     Closed(RequestId),
-    /// A fact from the framework's own edge, such as the result of an effect.
+    /// An event from the framework's own edge, such as the result of an effect.
     Notice(Notice),
     /// The masters removed the framework and its tasks while it was disconnected, for this reason.
     /// The runtime subscribes again without an id.
@@ -40,7 +40,7 @@ pub type InputOf<F> = Input<<F as Framework>::Request, <F as Framework>::Notice>
 /// The result of one step of `F`.
 pub type StepOf<F> = Effects<<F as Framework>::Record, <F as Framework>::Effect>;
 
-/// What every core gets when it is loaded.
+/// The parameters that every core gets when it is loaded.
 #[derive(Debug, Clone)]
 pub struct Start {
     /// The role that the framework subscribes in.

@@ -1,4 +1,4 @@
-//! The way from request handlers and background tasks to the loop that owns the core.
+//! The channel from request handlers and background tasks to the loop that owns the core.
 
 use std::time::Duration;
 
@@ -10,12 +10,12 @@ use super::failure::Failure;
 use super::framework::Framework;
 use crate::clock::wall_clock;
 
-/// Messages that wait for the loop. Further ones wait in their connections.
+/// The capacity of the loop's message queue. Further requests wait in their connections.
 pub(super) const MESSAGES_MAX: usize = 1024;
-/// Chunks that wait for the client of a stream. Beyond this the stream is closed.
+/// The number of chunks buffered for the client of a stream. Beyond this the stream is closed.
 const CHUNKS_MAX: usize = 16 * 1024;
 
-/// Hands a result to its caller, once the state that it was read from is durable, or the
+/// Delivers a result to its caller once the state that it was read from is durable, or else the
 /// reason why that state never will be.
 pub(super) type Release = Box<dyn FnOnce(Result<(), Failure>) + Send>;
 pub(super) type Reply<T> = oneshot::Sender<Result<T, Failure>>;
@@ -33,7 +33,7 @@ pub(super) enum Message<F: Framework> {
     Abdicate(Reply<()>),
 }
 
-/// Reaches the core of one term of leadership. Every call fails once the term has ended.
+/// A handle to the core of one term of leadership. Every call fails once the term has ended.
 pub struct Handle<F: Framework> {
     messages: mpsc::Sender<Message<F>>,
     timeout: Option<Duration>,
@@ -93,7 +93,7 @@ impl<F: Framework> Handle<F> {
         Ok((response.await?, chunks))
     }
 
-    /// Gives the core notices. They are dropped if the term has ended.
+    /// Sends notices to the core. They are dropped if the term has ended.
     pub async fn notify(&self, notices: Vec<F::Notice>) {
         let _ended = self.messages.send(Message::Notices(notices)).await;
     }

@@ -1,7 +1,7 @@
-//! The life of a process between standing by and leading.
+//! The lifecycle of a process between standby and leader.
 //!
-//! A term starts by taking the storage over and loading the core, and ends by dropping both, at any
-//! point: what was not durable was not answered.
+//! A term starts by taking over the storage and loading the core. It ends by dropping both, at any
+//! point: no response was sent for anything that was not durable.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,20 +25,21 @@ use crate::{Election, ElectionConfig, LeaderState, default_role};
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a lock that another process holds is tried.
 const LOCK_RETRY: Duration = Duration::from_millis(200);
-/// How long a process with a locked storage lets others go first after it stepped down.
+/// How long a process with a locked storage waits after it stepped down, so that others can take
+/// over.
 const LOCK_COURTESY: Duration = Duration::from_secs(1);
 /// The first and the longest pause before the state is loaded again after it could not be written.
 const RELOAD: ExponentialBackoff =
     ExponentialBackoff::new(Duration::from_millis(500), Duration::from_secs(30));
-/// After a term has lasted this long, an earlier failure to write counts as over.
+/// After a term has lasted this long, an earlier write failure counts as resolved.
 const STABLE_AFTER: Duration = Duration::from_secs(5);
 
 type LocationOf<S> = <<S as Service>::Storage as Storage>::Location;
 
-/// Leads when it may and stands by otherwise, until it is stopped.
+/// Leads when elected and stands by otherwise, until it is stopped.
 ///
 /// # Errors
-/// Why no process of this framework can continue.
+/// The reason why no process of this framework can continue.
 pub(super) async fn run<S: Service>(
     process: &Arc<Process<S>>,
     location: &LocationOf<S>,
@@ -64,7 +65,7 @@ async fn take_part<S: Service>(
     stop: &watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
     let is_locked = S::Storage::IS_LOCKED;
-    // A standby must not touch a locked storage, so it first hears who leads.
+    // A standby must not touch a locked storage, so it first waits for the election's result.
     let mut retry = is_locked.then_some(VERDICT_TIMEOUT);
     let (mut is_unwritable, mut reload_pause) = (false, RELOAD.first);
     loop {
@@ -130,7 +131,8 @@ async fn take_part<S: Service>(
                 if is_locked && !matches!(election.standing(), LeaderState::Follows(_)) {
                     tokio::time::sleep(LOCK_COURTESY).await;
                 }
-                // Otherwise the election changed during the term, and says so only once.
+                // Otherwise the election changed during the term, and it reports each change only
+                // once.
                 if is_locked || !was_elected {
                     retry = Some(Duration::ZERO);
                 }
@@ -164,7 +166,7 @@ async fn learn_role<S: Service>(process: &Process<S>) {
     }
 }
 
-/// Returns why this process must step down, as soon as it must.
+/// Waits until this process must step down, and returns the reason.
 async fn deposed(election: &mut Election, is_locked: bool) -> String {
     if is_locked {
         format!(

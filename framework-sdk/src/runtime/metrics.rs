@@ -74,7 +74,7 @@ impl IntoResponse for Metrics {
     }
 }
 
-/// What the runtime counts for every framework.
+/// The runtime's counters, which every framework has.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Counters {
     pub(super) requests: Counter,

@@ -2,12 +2,15 @@
 //!
 //! You write a pure [`Framework`] and a [`Service`] that connects it to the outside. [`serve`] adds
 //! TLS, leader election, resubscription, group commit, forwarding from standbys, `/health`,
-//! `/metrics`, `/v1/why`, traces and the audit log. `examples/frameworks/keeper.rs` is a complete example.
+//! `/metrics`, `/v1/why`, traces and the audit log. `examples/frameworks/keeper.rs` is a complete
+//! example.
 //!
 //! - `framework`, `explanation`: the pure core and the schema of `/v1/why`.
-//! - `storage`: where its records go. `service`: its routes and effects. `basic`: the simplest service.
-//! - `config`, `descriptor`, `running`: how a process starts and stops.
-//! - `leadership`: the election. `driver`: the loop that owns the core. `handle`: the way to it.
+//! - `storage`: persists its records. `service`: its routes and effects. `basic`: the simplest
+//!   service.
+//! - `config`, `descriptor`, `running`: starting and stopping a process.
+//! - `leadership`: the election. `driver`: the loop that owns the core. `handle`: sends messages to
+//!   that loop.
 //! - `process`, `routes`, `forward`, `failure`, `builtin`: HTTP. `signature`: access keys.
 //! - `metrics`, [`traces`]: monitoring. [`volumes`]: the schema of `/v1/volumes`.
 

@@ -1,4 +1,4 @@
-//! What the request handlers of one process share, and who leads.
+//! The state that the request handlers of one process share, including the current leader.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -20,8 +20,8 @@ use crate::default_role::DefaultRole;
 use crate::security::Guard;
 use crate::{Cluster, Store};
 
-/// How long a request waits for a leader. A takeover needs milliseconds, and a client should hear
-/// soon if there is no master.
+/// How long a request waits for a leader. A takeover needs milliseconds, and a client should get an
+/// error soon if there is no master.
 const LEADER_WAIT: Duration = Duration::from_secs(2);
 
 /// The state of one process in the election.
@@ -43,7 +43,7 @@ pub struct Process<S: Service> {
     pub service: Arc<S>,
     /// The settings.
     pub config: Config,
-    /// Where others reach this process, as `http://host:port`.
+    /// The URL at which others reach this process, as `http://host:port`.
     pub url: String,
     /// Lists the cluster's agents and shares.
     pub cluster: Cluster,
@@ -56,19 +56,19 @@ pub struct Process<S: Service> {
     pub(super) forwarder: Forwarder,
     status: watch::Sender<Status>,
     leader: Mutex<Option<Leader<S>>>,
-    /// Why this process cannot lead until an operator acts.
+    /// The reason why this process cannot lead until an operator acts.
     obstacle: watch::Sender<Option<String>>,
 }
 
 /// The current term of this process. Handlers of the leader's routes extract it.
 pub struct Leader<S: Service> {
-    /// The way to the core.
+    /// The handle to the core.
     pub handle: Handle<S::Framework>,
-    /// What [`Service::lead`] prepared.
+    /// The state that [`Service::lead`] prepared.
     pub state: Arc<S::State>,
 }
 
-/// Where the leader is.
+/// The location of the leader.
 #[derive(Debug)]
 pub enum Location<S: Service> {
     /// In this process.
@@ -186,7 +186,7 @@ impl<S: Service> Process<S> {
         *self.leader.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    /// Why `/health` fails, although the process runs.
+    /// The reason why `/health` fails although the process runs.
     pub(super) fn obstacle(&self) -> Option<String> {
         self.obstacle.borrow().clone()
     }

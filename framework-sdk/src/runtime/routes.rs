@@ -20,7 +20,7 @@ use super::service::Service;
 use super::signature;
 use crate::security::{AuthContext, Object, Peer, Right, refuse_foreign_pages};
 
-/// Who may use a route on a secured cluster.
+/// The callers that may use a route on a secured cluster.
 ///
 /// Every handler can extract `Extension<AuthContext>`. Unless the route is [`Self::Public`] or
 /// [`Self::Token`], it can also extract `Extension<Caller>`.
@@ -39,7 +39,7 @@ pub enum Access {
     Token,
 }
 
-/// Which process answers a route.
+/// The process that serves a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
     /// The one that receives the request.
@@ -58,7 +58,7 @@ pub enum Audit {
     IfDenied,
 }
 
-/// What kind of route it is, which decides how it is audited.
+/// The kind of a route, which determines how it is audited.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Kind {
     Route,
@@ -164,7 +164,7 @@ impl<S: Service> Routes<S> {
         handlers.layer(from_fn_with_state(Arc::new(rule), guard::<S>))
     }
 
-    /// Everything that the port serves.
+    /// Builds the router for the port.
     pub(super) fn finish(self) -> Router {
         let counters = self.process.counters.clone();
         let router: Router = self.router.with_state(self.process);
@@ -312,7 +312,7 @@ impl<S: Service> Rule<S> {
         }
     }
 
-    /// Checks the permission and adds what handlers extract.
+    /// Checks the permission, and adds the extensions that handlers extract.
     async fn authorize(
         &self,
         leader: Option<Leader<S>>,

@@ -128,7 +128,7 @@ impl<S: Service> Drop for FinalStatus<'_, S> {
     }
 }
 
-/// Returns when the process is to stop.
+/// Returns when the process is asked to stop.
 pub(super) async fn stop_requested(mut stop: watch::Receiver<bool>) {
     let _dropped = stop.wait_for(|stop| *stop).await;
 }
@@ -139,20 +139,20 @@ impl Running {
         self.name
     }
 
-    /// Where it listens, such as `http://127.0.0.1:8080`.
+    /// The URL that it listens on, such as `http://127.0.0.1:8080`.
     pub fn url(&self) -> &str {
         &self.url
     }
 
-    /// Waits until requests are answered, by this process or by the leader. Returns false if the
-    /// process failed before that; [`Self::wait`] then says why.
+    /// Waits until requests are served, by this process or by the leader. Returns false if the
+    /// process failed before that. [`Self::wait`] then returns the reason.
     pub async fn serves(&mut self) -> bool {
         let known = |status: &Status| !matches!(status, Status::Waiting(_));
         let status = self.status.wait_for(known).await;
         status.is_ok_and(|status| !matches!(*status, Status::Stopped(_)))
     }
 
-    /// Why no process leads, if none does.
+    /// The reason why there is no leader, if there is none.
     pub(crate) fn waiting_reason(&self) -> Option<String> {
         match &*self.status.borrow() {
             Status::Waiting(reason) => Some(reason.clone()),
@@ -170,7 +170,7 @@ impl Running {
         self.server.abort();
     }
 
-    /// Waits until the process fails, and returns why.
+    /// Waits until the process fails, and returns the error.
     pub async fn wait(&mut self) -> anyhow::Error {
         let result = match &mut self.main {
             Some(main) => main.await.unwrap_or_else(|panic| Err(panic.into())),

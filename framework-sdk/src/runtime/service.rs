@@ -27,20 +27,20 @@ pub trait Service: Sized + Send + Sync + 'static {
             Record = <Self::Framework as Framework>::Record,
             Stored = <Self::Framework as Framework>::Stored,
         >;
-    /// What [`Self::perform`] needs during one term of leadership.
+    /// The state that [`Self::perform`] needs during one term of leadership.
     type Edge: Send;
-    /// What request handlers need during one term; see [`Leader::state`].
+    /// The state that request handlers need during one term. See [`Leader::state`].
     type State: Send + Sync + 'static;
 
     /// The prefix of its metrics, and its name in traces and errors.
     const NAME: &'static str;
     /// The framework's labels, such as [`allotment_proto::network::DRAIN`].
     const LABELS: &'static [(&'static str, &'static str)] = &[];
-    /// What users submit, for the names of spans.
+    /// The name of the unit that users submit, for the names of spans.
     const TRACED: &'static str = "work";
-    /// Who may request `/v1/why`.
+    /// The permission needed for `/v1/why`.
     const WHY: Access = Access::Role(Right::View);
-    /// Which process answers `/metrics`.
+    /// The process that serves `/metrics`.
     const METRICS: Scope = Scope::Process;
     /// The header in which standbys detect forwarding loops.
     const VIA: &'static str = "allot-via";
@@ -80,8 +80,8 @@ pub trait Service: Sized + Send + Sync + 'static {
     /// Runs after the effects of a commit, to finish work that `perform` has collected.
     fn flush(&self, _edge: &mut Self::Edge) {}
 
-    /// Notices that the core gets directly before `input`, such as details that the subscription
-    /// keeps beside an update.
+    /// Notices that the core gets directly before `input`, such as extra data that the subscription
+    /// keeps for an update.
     fn annotate(
         _input: &InputOf<Self::Framework>,
         _scheduler: &Scheduler,
@@ -137,11 +137,11 @@ pub trait Service: Sized + Send + Sync + 'static {
 pub struct Term<'a, S: Service> {
     /// The process that leads.
     pub process: &'a Process<S>,
-    /// The way to the core. Requests wait until it is loaded.
+    /// The handle to the core. Requests wait until it is loaded.
     pub handle: Handle<S::Framework>,
     /// The open storage.
     pub storage: &'a mut S::Storage,
-    /// What it held. Take out any entries that are not the core's.
+    /// The storage's contents. Remove any entries that are not the core's.
     pub stored: &'a mut <S::Framework as Framework>::Stored,
     /// Background tasks, which are aborted when the term ends.
     pub tasks: &'a mut JoinSet<()>,

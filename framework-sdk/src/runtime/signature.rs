@@ -13,16 +13,16 @@ use crate::clock::wall_clock;
 use crate::security::{AuthContext, Peer};
 
 impl<S: Service> Process<S> {
-    /// Returns the door of the owner of the access key that signed this request. Call it before
-    /// [`AuthContext::caller`], so that the audit record names the owner.
+    /// Returns the auth context of the owner of the access key that signed this request. Call it
+    /// before [`AuthContext::caller`], so that the audit record names the owner.
     ///
-    /// Returns `door` unchanged if the request is unsigned or has a client certificate, or if the
-    /// cluster is not secured.
+    /// Returns the given context unchanged if the request is unsigned or has a client certificate,
+    /// or if the cluster is not secured.
     ///
     /// # Errors
     /// 403 with a message that starts with [`UNKNOWN_KEY`](crate::security::sigv4::UNKNOWN_KEY),
     /// [`MISMATCH`](crate::security::sigv4::MISMATCH) or
-    /// [`EXPIRED`](crate::security::sigv4::EXPIRED), or 503 if no master answers.
+    /// [`EXPIRED`](crate::security::sigv4::EXPIRED), or 503 if no master responds.
     pub async fn verify_signature(
         &self,
         door: AuthContext,

@@ -1,4 +1,4 @@
-//! Where a framework's records become durable.
+//! Durable storage for a framework's records.
 
 use std::marker::PhantomData;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::store::keys::RuntimeKeys;
 use crate::store::limits::{Cause, LimitError, Usage};
 use crate::{Store, StoreError};
 
-/// Why a storage cannot be opened or written.
+/// The reason why a storage cannot be opened or written.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     /// Another process has it. The runtime steps down, or tries to open it again.
@@ -45,7 +45,7 @@ impl std::fmt::Debug for StorageContext<'_> {
 pub struct Batch<Record> {
     /// The records of each step, in order.
     pub steps: Vec<Vec<Record>>,
-    /// What the steps handled.
+    /// The kind of input that the steps handled.
     pub cause: Cause,
 }
 
@@ -54,11 +54,11 @@ pub type Grouping<Record> = fn(Vec<Vec<Record>>) -> Vec<Vec<Record>>;
 
 /// Durable state that only one process can write.
 pub trait Storage: Sized + Send + 'static {
-    /// Where it is.
+    /// The storage's location.
     type Location: Send + Sync + 'static;
-    /// What `open` reads.
+    /// The state that `open` reads.
     type Stored: Send;
-    /// What `commit` writes.
+    /// The record that `commit` writes.
     type Record: Send + 'static;
 
     /// Whether a lock excludes other processes. The holder then serves even without a master, and
@@ -93,7 +93,7 @@ pub trait Storage: Sized + Send + 'static {
         async { commit.await.map(|()| None) }
     }
 
-    /// After how long [`Self::maintain`] should run, if there is work for it.
+    /// The delay until [`Self::maintain`] should run, if there is work for it.
     fn maintenance_delay(&self) -> Option<Duration> {
         None
     }

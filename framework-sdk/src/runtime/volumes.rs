@@ -82,7 +82,7 @@ impl VolumeRequest {
     }
 }
 
-/// Why a framework rejects a [`VolumeRequest`].
+/// The reason why a framework rejects a [`VolumeRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum VolumeError {

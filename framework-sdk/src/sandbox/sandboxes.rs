@@ -1,7 +1,7 @@
-//! Sandboxes by agent: an agent that comes back elsewhere is found there.
+//! Sandboxes by agent id, so that an agent that returns at another address is found there.
 //!
-//! An address says where an agent was. So one that is remembered is only a guess: when it brings
-//! anything but what was asked for, the leading master says where the agent is now.
+//! A cached address may be stale. If a request to it fails in any way, the leading master is asked
+//! for the agent's current address.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,21 +16,21 @@ use super::{FileChunk, Position, Sandbox, SandboxEntry, SandboxError, Window};
 use crate::cluster::{Cluster, Place};
 use crate::config::ConfigError;
 
-/// Why a sandbox of an agent could not be read.
+/// The reason why a sandbox of an agent could not be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SandboxesError {
-    /// The agent is away now, or no master says where it is. Wait, and go on from where it stopped:
-    /// what is in its sandboxes is still there when it comes back.
+    /// The agent is disconnected, or no master reports its address. Wait, and resume from the last
+    /// position: its sandboxes are still there when it returns.
     #[error("{0}")]
     Away(String),
-    /// The agent has left the cluster for good, and its sandboxes with it.
+    /// The agent has left the cluster permanently, and its sandboxes with it.
     #[error("{0}")]
     Gone(String),
     /// The agent has no such task or file.
     #[error("{0}")]
     NotFound(String),
-    /// The agent refuses this request, whenever it is made.
+    /// The agent rejected the request, and a retry will not help.
     #[error("{0}")]
     Refused(String),
 }
@@ -68,15 +68,16 @@ impl From<SandboxError> for SandboxesError {
 #[derive(Debug, Clone)]
 pub struct Sandboxes {
     cluster: Cluster,
-    /// Where agents were found, with a connection each.
+    /// The last known address of each agent, with a connection to it.
     found: Arc<Mutex<BTreeMap<AgentId, Sandbox>>>,
 }
 
 impl Sandboxes {
-    /// The sandboxes of the cluster of these masters. Connects when it is first asked.
+    /// Creates a reader for the sandboxes in the cluster of these masters. It connects on first
+    /// use.
     ///
     /// # Errors
-    /// [`ConfigError`] when no master is given or an address is malformed.
+    /// [`ConfigError`] if no master is given or an address is malformed.
     pub fn new(masters: &[String]) -> Result<Self, ConfigError> {
         Ok(Self {
             cluster: Cluster::new(masters)?,
@@ -84,11 +85,11 @@ impl Sandboxes {
         })
     }
 
-    /// Streams a file of a task's sandbox; see [`Sandbox::read`].
+    /// Streams a file of a task's sandbox. See [`Sandbox::read`].
     ///
     /// # Errors
-    /// [`SandboxesError`], here or as the last item of the stream; after
-    /// [`SandboxesError::Away`] go on from the byte that was due.
+    /// [`SandboxesError`], here or as the last item of the stream. After [`SandboxesError::Away`],
+    /// resume from the next expected byte.
     pub async fn read(
         &self,
         agent: &AgentId,
@@ -107,11 +108,11 @@ impl Sandboxes {
         self.at(agent, read).await
     }
 
-    /// Streams a file as it grows; see [`Sandbox::follow`].
+    /// Streams a file as it grows. See [`Sandbox::follow`].
     ///
     /// # Errors
-    /// [`SandboxesError`], here or as the last item of the stream; after
-    /// [`SandboxesError::Away`] go on from [`FileChunk::next`] of the last chunk.
+    /// [`SandboxesError`], here or as the last item of the stream. After [`SandboxesError::Away`],
+    /// resume from [`FileChunk::next`] of the last chunk.
     pub async fn follow(
         &self,
         agent: &AgentId,
@@ -145,7 +146,7 @@ impl Sandboxes {
         self.at(agent, list).await
     }
 
-    /// The beginning of a file as text, `len_max` bytes at most; what is not UTF-8 is replaced.
+    /// The beginning of a file as text, at most `len_max` bytes. Invalid UTF-8 is replaced.
     ///
     /// # Errors
     /// [`SandboxesError`].
@@ -183,7 +184,7 @@ impl Sandboxes {
         Ok(client.max_decoding_message_size(allotment_proto::MESSAGE_LEN_MAX))
     }
 
-    /// Asks the agent at the address where it was found last, and then where it is now.
+    /// Sends a request to the agent's cached address, and if that fails, to its current one.
     async fn at<T, F>(
         &self,
         agent: &AgentId,
@@ -194,7 +195,7 @@ impl Sandboxes {
     {
         let known = self.found().get(agent).cloned();
         if let Some(sandbox) = known {
-            // Whatever else is said there may be said by another agent that has the address now.
+            // An error may come from another agent that now has this address.
             if let Ok(answer) = question(sandbox).await {
                 return Ok(answer);
             }
@@ -229,17 +230,17 @@ impl Sandboxes {
     }
 
     fn found(&self) -> std::sync::MutexGuard<'_, BTreeMap<AgentId, Sandbox>> {
-        // Each change is whole, so what a panic left is good.
+        // Each change is atomic, so the map is valid even after a panic.
         self.found.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// What an answer means, when the master says this of the agent.
+/// Classifies an agent's error by the agent's state on the master.
 fn judged(agent: &AgentId, place: &Place, error: SandboxError) -> SandboxesError {
     if place.is_registered {
         return error.into();
     }
-    // The address is that of its last registration: who answers there now may be somebody else.
+    // The address is from its last registration, so another process may be responding there now.
     SandboxesError::Away(format!(
         "agent {agent} is disconnected (state on the master: {}); at its last known address: \
          {error}",

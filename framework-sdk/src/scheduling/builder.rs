@@ -1,4 +1,4 @@
-//! One builder for everything that a launch says about a task.
+//! One builder for all options of a task launch.
 
 use std::time::Duration;
 
@@ -239,7 +239,7 @@ impl TaskBuilder {
         (self.extras.host_user.as_deref()).or(self.task.user.as_deref())
     }
 
-    /// Chooses what was left open: the id, and ports out of `free`.
+    /// Fills in the unspecified parts: the id, and ports out of `free`.
     pub(super) fn complete(mut self, free: &Resources, id: impl FnOnce() -> String) -> Self {
         if !self.has_id {
             self = self.id(task_id(&id()));

@@ -1,4 +1,4 @@
-//! What the scheduler sends to the master, and its translation to the session's calls.
+//! The scheduler's messages to the master, and their translation to the session's calls.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ pub enum SchedulingCall {
         /// How long they are not offered again.
         refuse_for: Duration,
     },
-    /// States what waits in one role.
+    /// States the waiting work of one role.
     Demand(DemandUpdate),
     /// Replaces the subscription's roles.
     SetRoles(Vec<Role>),
@@ -68,7 +68,7 @@ pub enum SchedulingCall {
         offer: OfferId,
         /// Whether the framework leaves in time.
         is_accepted: bool,
-        /// When to be asked again.
+        /// When the master should send the inverse offer again.
         ask_again: Duration,
     },
     /// Asks for the state of these tasks, or of all tasks if there are none.
@@ -83,7 +83,7 @@ pub enum SchedulingCall {
         /// The time from SIGTERM to SIGKILL. `None` is the task's own.
         grace: Option<Duration>,
     },
-    /// Says which tasks may get traffic; see [`Call::readiness`].
+    /// Reports which tasks may get traffic. See [`Call::readiness`].
     Readiness(Vec<(TaskId, bool)>),
     /// Declares services; see [`Call::declare`].
     Declare(Box<ServiceDeclaration>),

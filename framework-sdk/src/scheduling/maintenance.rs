@@ -13,7 +13,7 @@ use crate::api::Unavailability;
 /// After a subscription the master repeats its requests. One that is not repeated within this time
 /// was cancelled meanwhile.
 const REPEATED_WITHIN: Duration = Duration::from_secs(30);
-/// How long an answer stands.
+/// How long a response stays in force before the master asks again.
 const ASK_AGAIN: Duration = Duration::from_secs(30);
 
 /// A request to leave an agent.
@@ -64,7 +64,8 @@ pub(super) struct Maintenance {
     windows: BTreeMap<AgentId, Window>,
 }
 
-/// When to be asked again after an answer: at the start of the lead time at the latest.
+/// The delay until the master should ask again after a response: at the start of the lead time at
+/// the latest.
 pub(super) fn ask_again(now: Timestamp, due_at: Timestamp) -> Duration {
     if now < due_at {
         due_at.since(now).min(ASK_AGAIN)
@@ -91,7 +92,7 @@ impl Maintenance {
         self.windows.insert(request.agent, window);
     }
 
-    /// Returns whether the agent was being left.
+    /// Returns whether the agent was being vacated.
     pub(super) fn forget(&mut self, agent: &AgentId) -> bool {
         self.windows.remove(agent).is_some_and(|it| it.is_due)
     }
@@ -127,7 +128,7 @@ impl Maintenance {
         times.flatten().min()
     }
 
-    /// The window of an agent that is being left.
+    /// The window of an agent that is being vacated.
     pub(super) fn due(&self, agent: &AgentId) -> Option<Unavailability> {
         let window = self.windows.get(agent).filter(|it| it.is_due)?;
         Some(window.window)

@@ -1,7 +1,7 @@
-//! Questions and kills that are repeated until the master answers.
+//! Reconciliation requests and kills, which are retried until the master responds.
 //!
-//! A launch or a kill can be lost with a connection or an agent. A new leader also stays silent
-//! about a task until its agent has registered again.
+//! A launch or a kill can be lost with a connection or an agent. A new leader also does not report
+//! a task until its agent has reregistered.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,11 +12,11 @@ use allotment_types::{AgentId, TaskId, Timestamp};
 use super::calls::SchedulingCall;
 use crate::api::{TaskState, Update};
 
-/// The first and the longest pause between two questions about a task.
+/// The first and the longest delay between two reconciliations of a task.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 const KILL_AGAIN: Duration = Duration::from_secs(20);
-/// The most tasks in one question. An id has up to 255 bytes.
+/// The maximum number of tasks in one reconciliation request. An id has up to 255 bytes.
 const ASKED_MAX: usize = 5000;
 /// Each task lengthens the interval of full reconciliations, which bounds their rate of updates.
 const INTERVAL_PER_TASK: Duration = Duration::from_millis(10);
@@ -49,7 +49,7 @@ impl PendingKill {
 #[derive(Debug, Default)]
 pub(super) struct Reconciler {
     unconfirmed: BTreeMap<TaskId, Unconfirmed>,
-    /// When to look for overdue answers, and the pause after that.
+    /// When to check for overdue responses, and the delay after that.
     ask_at: Option<Timestamp>,
     pause: Duration,
     /// The next full reconciliation. There is none while the framework has no tasks.
@@ -68,7 +68,7 @@ fn ask(tasks: &[(TaskId, AgentId)], calls: &mut Vec<SchedulingCall>) {
 }
 
 impl Reconciler {
-    /// Asks about a task at this time, unless an update arrives first.
+    /// Reconciles a task at this time, unless an update arrives first.
     pub(super) fn expect(&mut self, task: TaskId, agent: AgentId, ask_at: Timestamp) {
         self.unconfirmed.insert(task, Unconfirmed { agent, ask_at });
         earlier(&mut self.ask_at, ask_at);
@@ -80,12 +80,12 @@ impl Reconciler {
         self.expect(task.clone(), agent.clone(), ask_at);
     }
 
-    /// The time of the next question about a task that got no useful answer.
+    /// The time of the next reconciliation of a task that got no conclusive response.
     pub(super) fn next_question(&self, now: Timestamp) -> Timestamp {
         now + self.pause.max(PAUSE_MIN)
     }
 
-    /// Asks about all unconfirmed tasks in this turn.
+    /// Reconciles all unconfirmed tasks in this turn.
     pub(super) fn doubt_launches(&mut self, now: Timestamp) {
         for task in self.unconfirmed.values_mut() {
             task.ask_at = now;
@@ -142,7 +142,7 @@ impl Reconciler {
         self.full_at.is_some_and(|at| at <= now)
     }
 
-    /// Asks about the framework's tasks, and then for all that the master knows, to find orphans.
+    /// Reconciles the framework's tasks explicitly, and then implicitly, to find orphans.
     pub(super) fn reconcile(
         &mut self,
         now: Timestamp,
@@ -161,7 +161,7 @@ impl Reconciler {
         }
     }
 
-    /// Repeats the questions and kills that are overdue.
+    /// Retries the reconciliations and kills that are overdue.
     pub(super) fn repeat(&mut self, now: Timestamp, calls: &mut Vec<SchedulingCall>) {
         if self.ask_at.is_some_and(|at| at <= now) {
             self.pause = ExponentialBackoff::new(PAUSE_MIN, PAUSE_MAX).after(self.pause);
@@ -190,7 +190,7 @@ impl Reconciler {
     }
 }
 
-/// Whether the task runs or is about to, and nobody is stopping it.
+/// Whether the task runs or is about to, and is not being killed.
 pub(super) const fn is_alive(update: &Update) -> bool {
     matches!(
         update.state,

@@ -1,15 +1,16 @@
 //! The roles of the subscription, and those that the master does not permit.
 //!
-//! The master rejects a change of roles as a whole, and confirms none. After a rejection the roles
-//! that were added last are therefore taken out and tried again in halves, until each refused role
-//! stands alone.
+//! The master rejects a change of roles as a whole, and confirms none. After a rejection, the most
+//! recently added roles are therefore removed and retried in halves, until each refused role is
+//! isolated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use allotment_types::{Role, Timestamp};
 
-/// The most roles that the master lets a framework have. Further ones wait for a place.
+/// The maximum number of roles that the master lets a framework have. Further roles wait for a free
+/// slot.
 const ROLES_MAX: usize = 1000;
 /// How long a change must stay without a rejection to count as accepted.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
@@ -27,7 +28,7 @@ pub(super) struct SubscribedRoles {
     /// Further rejections that belong to changes which are already undone.
     n_expected: usize,
     answered_at: Timestamp,
-    /// The groups that wait for their trial.
+    /// The groups of roles that wait to be retried.
     suspects: Vec<Vec<Role>>,
     /// Nothing is added before `answered_at`, so that rejections are not confused.
     is_paused: bool,
@@ -114,7 +115,7 @@ impl SubscribedRoles {
     }
 
     /// Chooses the roles from `wanted`, most important first. Returns them if the master must be
-    /// told.
+    /// updated.
     pub(super) fn update(
         &mut self,
         now: Timestamp,

@@ -69,7 +69,7 @@ pub struct OfferScheduler {
     /// The roles must be chosen again, although none was added.
     pub(super) are_roles_stale: bool,
     pub(super) statements: Statements,
-    /// Whether the master was told that offers are wanted. `None` on a new connection.
+    /// Whether offers are revived on the master. `None` on a new connection.
     pub(super) is_revived: Option<bool>,
     /// Resources were refused for a while since the last revive.
     pub(super) is_filtered: bool,
@@ -187,7 +187,7 @@ impl OfferScheduler {
         self.statements.entries_needed()
     }
 
-    /// Why the entry with this key cannot start now.
+    /// The reason why the entry with this key cannot start now.
     pub fn wait_reason(&self, key: &str) -> Option<&WaitReason> {
         (self.plan.reason(key)).or_else(|| self.statements.remembered_reason(key))
     }
@@ -310,7 +310,7 @@ impl OfferScheduler {
         }
     }
 
-    /// Asks about a task again soon, because its latest update was inconclusive.
+    /// Reconciles a task again soon, because its latest update was inconclusive.
     pub fn ask_again(&mut self, task: &TaskId, agent: &AgentId) {
         let ask_at = self.reconciler.next_question(self.now);
         self.reconciler.expect(task.clone(), agent.clone(), ask_at);

@@ -1,4 +1,4 @@
-//! What the master is told about waiting work.
+//! The demand statements that report waiting work to the master.
 //!
 //! A statement has room for [`ENTRIES_MAX`] entries. If a role has more, those that the master
 //! reports as blocked make way for the others, and are checked again in turn.
@@ -35,7 +35,7 @@ pub(super) struct Statements {
     pub(super) stale: BTreeSet<Role>,
     /// The roles that want offers.
     pub(super) active: BTreeSet<Role>,
-    /// By role with too many entries, its blocked ones by key.
+    /// For each role with too many entries, its blocked entries by key.
     blocked: BTreeMap<Role, BTreeMap<String, BlockedEntry>>,
     recheck_at: Option<Timestamp>,
 }

@@ -14,7 +14,7 @@ use crate::api::{Event, ExecutorEvent, InverseOffer, Update};
 use crate::demand::Waiting;
 use crate::plan::Plan;
 
-/// What a [`Workload`] hears after the scheduler has done its part.
+/// An event that a [`Workload`] receives after the scheduler has handled it.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum SchedulingEvent {
@@ -48,7 +48,7 @@ pub enum SchedulingEvent {
         agent: AgentId,
         /// The executor.
         executor: ExecutorId,
-        /// What happened.
+        /// The event.
         event: ExecutorEvent,
     },
 }
@@ -147,7 +147,7 @@ fn receive_plan(workload: &mut dyn Workload, plan: Plan) {
         || has_reasons
         || !Arc::ptr_eq(&previous.configured_roles, &plan.configured_roles)
         || !Arc::ptr_eq(&previous.service_problems, &plan.service_problems);
-    // The plan before a subscription has no agents, which says nothing about them.
+    // The plan before a subscription lists no agents, which does not mean that they were withdrawn.
     let mut withdrawn = BTreeSet::new();
     if has_agents && scheduler.is_connected {
         let agents = previous.agents.keys();
@@ -223,7 +223,7 @@ fn receive(workload: &mut dyn Workload, now: Timestamp, event: Event) {
                 Some(role) => SchedulingEvent::RoleRefused(role),
                 None => return,
             },
-            // The rejection does not say which launch it means. The answers do.
+            // The rejection does not identify the launch, but reconciliation does.
             Some(CallType::Accept) => return scheduler.reconciler.doubt_launches(now),
             _ => return,
         },
@@ -308,7 +308,7 @@ fn finish_turn(workload: &mut dyn Workload, now: Timestamp) -> Vec<SchedulingCal
     workload.scheduler().take_calls()
 }
 
-/// Asks the workload what waits in these roles, and notes which of them want offers.
+/// Asks the workload for the waiting work in these roles, and records which of them want offers.
 fn collect_demand(
     workload: &mut dyn Workload,
     roles: BTreeSet<Role>,

@@ -1,15 +1,16 @@
-//! Which updates the framework has acknowledged, so that none comes twice.
+//! Tracks the updates that the framework has acknowledged, so that none is delivered twice.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use allotment_types::TaskId;
 use bytes::Bytes;
 
-/// How many acknowledged updates are remembered: what a cluster of a few thousand tasks can send
-/// twice after a reconnection. Beyond it an update may be delivered again, as Mesos allows.
+/// The number of acknowledged updates that are remembered: enough for the duplicates of a few
+/// thousand tasks after a reconnection. Beyond it an update may be delivered again, as Mesos
+/// allows.
 const ACKNOWLEDGED_MAX: usize = 16_384;
 
-/// The updates that were acknowledged lately, oldest forgotten first.
+/// The recently acknowledged updates. The oldest is evicted first.
 #[derive(Debug, Default)]
 pub(super) struct Acknowledged {
     known: BTreeSet<(TaskId, Bytes)>,

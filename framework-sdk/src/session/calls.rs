@@ -1,4 +1,4 @@
-//! What the framework says: [`Call`]s to wire messages.
+//! Converts the framework's [`Call`]s to wire messages.
 
 use allotment_proto::allot::ServiceDeclaration;
 use allotment_proto::mesos::TaskState;
@@ -40,7 +40,8 @@ impl Session {
         }
     }
 
-    /// Takes over what the framework wants from now on, for this subscription and later ones.
+    /// Stores the framework's new roles and offer requirements, for this subscription and later
+    /// ones.
     fn want(&mut self, roles: &[Role], wants: &OfferRequirements) {
         self.roles = roles.to_vec();
         self.wants = wants.clone();
@@ -48,7 +49,7 @@ impl Session {
         self.info.offer_filters = wire::wants::offer_filters(wants);
     }
 
-    /// Serves plain amounts of tasks from what the offers hold reserved, too.
+    /// Serves the tasks' plain amounts from the offers' reserved resources too.
     fn carve(&self, offers: &[OfferId], tasks: &mut [Task]) {
         let mut pool = Resources::EMPTY;
         for resources in offers
@@ -61,7 +62,7 @@ impl Session {
             return;
         }
         for task in tasks {
-            // What does not fit goes as it is, for the master to say so.
+            // A task that does not fit is sent unchanged, for the master to reject.
             if let Some(carved) = carve(&mut pool, &task.resources) {
                 task.resources = carved;
             }

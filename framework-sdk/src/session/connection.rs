@@ -1,4 +1,4 @@
-//! When to connect where: one master after the other, with pauses that grow.
+//! Decides when and where to connect: to one master after the other, with backoff.
 
 use std::time::Duration;
 
@@ -12,28 +12,28 @@ use crate::wire;
 
 const RECONNECT: ExponentialBackoff = ExponentialBackoff::new(BACKOFF_MIN, BACKOFF_MAX);
 
-/// For each of these that a subscription lived, one that broke before is forgiven: a cluster whose
-/// leader changes every few seconds is no reason to stay away from it, a master that drops every
-/// subscription at once is.
+/// The backoff drops one step for each such period that a subscription lasted. A leader change
+/// every few seconds should not cause a backoff, but a master that drops every subscription at once
+/// should.
 const FORGIVEN_AFTER: Duration = Duration::from_secs(1);
-/// How many different reasons are told between two subscriptions.
+/// The maximum number of distinct disconnection reasons reported between two subscriptions.
 const TOLD_MAX: usize = 64;
 
-/// How the session is connected.
+/// The connection state of the session.
 #[derive(Debug)]
 pub(super) enum Link {
     /// Between connections.
     Waiting { until: Timestamp },
     /// SUBSCRIBE was sent, or is about to be.
     Subscribing { connection: u64, until: Timestamp },
-    /// Events flow.
+    /// The session is subscribed and receives events.
     Subscribed {
         connection: u64,
         since: Timestamp,
         heartbeat: Duration,
         silent_at: Timestamp,
     },
-    /// Nothing more will happen.
+    /// The session has ended.
     Ended,
 }
 
@@ -122,7 +122,7 @@ impl Session {
         self.lost(now, reason, out);
     }
 
-    /// The connection is gone: void what depended on it and decide when to try whom.
+    /// Handles a lost connection: invalidates what depended on it, and schedules the next attempt.
     pub(super) fn lost(&mut self, now: Timestamp, reason: String, out: &mut Vec<Effect>) {
         self.offers.clear();
         let until = match self.link {
@@ -131,8 +131,8 @@ impl Session {
                 let forgiven = u32::try_from(forgiven).unwrap_or(u32::MAX);
                 self.broken = self.broken.saturating_sub(forgiven);
                 self.told.clear();
-                // The same master first: a broken stream is no reason to suspect it. A fleet of
-                // frameworks must not come back in the same instant.
+                // The same master is tried first, because a broken stream does not mean that it
+                // failed. Jitter keeps many frameworks from reconnecting at the same instant.
                 let pause = RECONNECT.delay(self.broken);
                 self.broken = self.broken.saturating_add(1);
                 now + self.spread(pause)
@@ -156,7 +156,7 @@ impl Session {
         }
     }
 
-    /// Between half of `pause` and all of it.
+    /// A random duration between half of `pause` and all of it.
     fn spread(&mut self, pause: Duration) -> Duration {
         let part = u32::try_from(self.jitter.next_u64() >> 32).unwrap_or(u32::MAX) >> 8;
         pause / 2 + (pause / 2).mul_f64(f64::from(part) / f64::from(1u32 << 24))

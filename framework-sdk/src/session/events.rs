@@ -1,4 +1,4 @@
-//! What a master says: wire messages to [`Event`]s.
+//! Converts the master's wire messages to [`Event`]s.
 
 use std::sync::Arc;
 
@@ -82,7 +82,8 @@ impl Session {
                     || "the master ended the subscription without a reason".to_owned(),
                     |error| error.message,
                 );
-                // A teardown that was sent again finds the framework gone: what was wanted.
+                // A repeated teardown finds the framework already removed, which is the intended
+                // result.
                 if !self.tearing_down {
                     out.push(Effect::Deliver(Event::Error(message)));
                 }
@@ -200,14 +201,14 @@ impl Session {
         self.reconcile_launched(now, out);
     }
 
-    /// Asks for every task whose launch may have been lost.
+    /// Reconciles every task whose launch may have been lost.
     fn reconcile_launched(&mut self, now: Timestamp, out: &mut Vec<Effect>) {
         let doubted = self.launched.doubt_all(now);
         self.reconcile(doubted, out);
     }
 
     pub(super) fn reconcile(&self, tasks: Vec<(TaskId, Option<AgentId>)>, out: &mut Vec<Effect>) {
-        // Without a task it would ask for all there are.
+        // An empty list would reconcile all tasks.
         if !tasks.is_empty() {
             self.send(&Call::Reconcile(tasks), out);
         }
@@ -252,7 +253,7 @@ impl Session {
                 }
                 Err(problem) => {
                     out.push(Effect::Refused(format!("{problem}; it was declined")));
-                    // Held, it would be lost to everybody.
+                    // If it were held, no framework could use its resources.
                     if let Ok(id) = OfferId::try_from(&offer.id) {
                         let decline = Call::Decline {
                             offers: vec![id],
@@ -294,7 +295,8 @@ impl Session {
                 return;
             }
         };
-        // Its agent may return without it, and then nobody tells unless asked.
+        // An unreachable task stays unconfirmed: its agent may return without it, and only
+        // reconciliation would reveal that.
         if update.state != TaskState::TaskUnreachable {
             self.launched.heard(&update.task);
         }
@@ -322,7 +324,7 @@ impl Session {
         use scheduler::call::Type;
         let kind = rejected.call();
         if kind == Type::Subscribe {
-            // The same words would be refused again, by every master.
+            // Every master would reject the same SUBSCRIBE again.
             out.push(Effect::Deliver(Event::Error(rejected.message.clone())));
             return self.end(out);
         }
@@ -331,7 +333,7 @@ impl Session {
             message: rejected.message.clone(),
         }));
         if kind == Type::Accept && self.is_subscribed() {
-            // The rejection does not say which launch it means; the answers do.
+            // The rejection does not identify the launch, but reconciliation does.
             self.reconcile_launched(now, out);
         }
     }

@@ -1,10 +1,10 @@
-//! Writing to the store, fenced: of several processes of one framework only the one that took over
-//! last writes.
+//! Fenced writes to the store: among the processes of one framework, only the one that took over
+//! last can write.
 //!
 //! Every commit rewrites the key `epoch` and expects the version that the process itself wrote
-//! last. A process that was replaced learns so from the first commit it tries. Who is to take over
-//! is decided by an election over the key `leader`; this fence makes it safe. Records must not use
-//! these two keys, unless they go through [`crate::runtime::Replicated`].
+//! last. A replaced process finds out at its next commit. An election on the key `leader` decides
+//! which process takes over, and this fence makes that safe. Records must not use these two keys,
+//! unless they go through [`crate::runtime::Replicated`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,18 +26,18 @@ pub const COMMIT_LEN_MAX: usize = 8 * 1024 * 1024;
 const RETRY: ExponentialBackoff =
     ExponentialBackoff::new(Duration::from_millis(50), Duration::from_secs(2));
 
-/// Why nothing more can be made durable by this process.
+/// The reason why this process can no longer persist anything.
 #[derive(Debug, thiserror::Error)]
 pub enum FenceError {
-    /// Somebody else writes under this name.
+    /// Another process has taken over this namespace.
     #[error("another process took over the state stored under this name")]
     Replaced,
-    /// The store will never take it.
+    /// The store rejected the write permanently.
     #[error("the masters' store rejected a required write")]
     Store(#[source] StoreError),
 }
 
-/// This process' right to write.
+/// This process' exclusive permission to write.
 #[derive(Debug)]
 pub struct Fence {
     store: Store,
@@ -47,11 +47,11 @@ pub struct Fence {
 }
 
 impl Fence {
-    /// Reads everything and takes the fence over; tries until a master answers and tells
-    /// `on_wait` why it waits.
+    /// Reads all entries and takes over the fence. Retries until a master responds, and passes the
+    /// reason for waiting to `on_wait`.
     ///
     /// # Errors
-    /// The store refuses for good.
+    /// The store rejects the request permanently.
     pub async fn open(
         store: Store,
         on_wait: impl Fn(&str),
@@ -70,7 +70,7 @@ impl Fence {
                     };
                     return Ok((state, entries));
                 }
-                // Another process took over between our reading and our writing: read again.
+                // Another process took over between the read and the write, so read again.
                 Err(StoreError::Conflict { .. }) => {}
                 Err(error) if error.is_temporary() => on_wait(&error.to_string()),
                 Err(error) => return Err(FenceError::Store(error)),
@@ -80,12 +80,13 @@ impl Fence {
         }
     }
 
-    /// Makes records durable; of several of one key the last. Tries for ever while no master
-    /// answers: what follows from these records must not happen before. A key without a value is
-    /// deleted.
+    /// Persists records. The last record of each key wins, and a key without a value is deleted.
+    ///
+    /// Retries forever while no master responds, because the effects of these records must not
+    /// happen before they are durable.
     ///
     /// # Errors
-    /// Another process took over, or the store refuses for good.
+    /// Another process took over, or the store rejects the write permanently.
     pub async fn write(
         mut self,
         records: Vec<(String, Option<Vec<u8>>)>,
@@ -126,7 +127,8 @@ impl Fence {
                     return Ok(());
                 }
                 Err(StoreError::Conflict { .. }) => {
-                    // An answer that was lost looks like this too: then the fence is ours.
+                    // A lost response also causes a conflict. In that case this process still holds
+                    // the fence.
                     match self.store.list(EPOCH).await {
                         Ok(entries) => {
                             let found = entries.into_iter().find(|e| e.key == EPOCH);

@@ -22,7 +22,7 @@ pub const REQUESTS_LEN_MAX: usize = NAMESPACE_LEN_MAX - 2 * 1024 * 1024;
 /// How much of an overlong key an error quotes.
 const QUOTED_CHARS: usize = 40;
 
-/// Why a step's records cannot be stored.
+/// The reason why a step's records cannot be stored.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LimitError {
@@ -81,7 +81,7 @@ pub enum LimitError {
     },
 }
 
-/// What a step handled.
+/// The kind of input that a step handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Cause {

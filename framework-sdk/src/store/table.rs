@@ -29,7 +29,7 @@ use serde::de::DeserializeOwned;
 
 use crate::runtime::KeyValue;
 
-/// Why a typed record cannot be made or read.
+/// The reason why a typed record cannot be created or read.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TableError {
@@ -38,7 +38,7 @@ pub enum TableError {
     Encode {
         /// The whole key.
         key: String,
-        /// What serde found.
+        /// The serde error.
         source: serde_json::Error,
     },
     /// The stored value is not of the table's type.
@@ -49,10 +49,10 @@ pub enum TableError {
     Decode {
         /// The whole key.
         key: String,
-        /// What serde found.
+        /// The serde error.
         source: serde_json::Error,
     },
-    /// What follows the prefix is not of the table's key type.
+    /// The part after the prefix is not of the table's key type.
     #[error(
         "cannot read the stored key {key:?}: {reason}; give each table a prefix of its own, or \
          delete the key with `allot store rm`"

@@ -1,4 +1,4 @@
-//! What a watcher of the store hears.
+//! The events that a watcher of the store receives.
 
 use std::collections::VecDeque;
 
@@ -11,23 +11,23 @@ use tonic::{Status, Streaming};
 use super::{Entry, StoreError};
 use crate::channel;
 
-/// Something that a watcher hears.
+/// An event that a watcher receives.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WatchEvent {
-    /// An entry that was there when the watch began, or was written since.
+    /// An entry that existed when the watch began, or was written since.
     Put(Entry),
-    /// A key was deleted, or its lease was over.
+    /// A key was deleted, or its lease expired.
     Deleted {
-        /// Which key.
+        /// The key.
         key: String,
         /// The version of the deletion.
         version: u64,
     },
-    /// Once: what was there when the watch began has been said.
+    /// Sent once, after all entries that existed when the watch began.
     CaughtUp,
 }
 
-/// Keys that are watched; ends with its master.
+/// A watch on a set of keys. It ends when its master stops leading.
 #[derive(Debug)]
 pub struct Watch {
     events: Streaming<allot::StoreWatchEvent>,
@@ -38,9 +38,7 @@ impl Watch {
     /// The next event.
     ///
     /// # Errors
-    /// [`StoreError::Unavailable`]: the watch has ended, because the master leads no more or this
-    /// reader was too slow. Watch again: that begins with what is there then, so what was deleted
-    /// in between is not said but missing.
+    /// [`StoreError::Unavailable`]: the watch has ended, because the master is no longer the leader or this reader was too slow. Watch again. The new watch starts with the current entries, so keys deleted in between are missing without an event.
     pub async fn next(&mut self) -> Result<WatchEvent, StoreError> {
         if let Some(event) = self.heard.pop_front() {
             return Ok(event);
@@ -48,7 +46,7 @@ impl Watch {
         loop {
             match self.events.message().await {
                 Ok(Some(message)) => {
-                    // A kind of event that a later version has is nothing to this one.
+                    // Event kinds of later versions are ignored.
                     if let Some(event) = event(message) {
                         return Ok(event);
                     }
@@ -78,7 +76,7 @@ fn event(message: allot::StoreWatchEvent) -> Option<WatchEvent> {
     })
 }
 
-/// Opens a watch, and waits for its first word: a master that refuses says so there.
+/// Opens a watch and waits for its first message, which is where a master reports a rejection.
 pub(super) async fn open(
     mut client: StoreClient<Channel>,
     request: allot::StoreWatchRequest,

@@ -1,4 +1,4 @@
-//! The life of an attempt, and what follows its end.
+//! The lifecycle of an attempt, and the task's next phase after it ends.
 
 use std::time::Duration;
 

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub struct TaskOutcome {
     /// The task's key.
     pub key: String,
-    /// Why there is no further attempt.
+    /// The reason why there is no further attempt.
     pub result: TaskResult,
     /// The number of launches.
     pub attempts: u32,
@@ -21,7 +21,7 @@ pub struct TaskOutcome {
     pub(super) fingerprint: String,
 }
 
-/// Why a keyed task runs no more.
+/// The reason why a keyed task no longer runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -52,7 +52,7 @@ pub struct AttemptReport {
     pub exit_code: Option<i32>,
     /// The signal that ended it.
     pub signal: Option<i32>,
-    /// What the cluster said about its end.
+    /// The cluster's message about its end.
     pub message: String,
 }
 

@@ -1,4 +1,4 @@
-//! When a keyed task runs again.
+//! The retry policy of a keyed task.
 
 use std::time::Duration;
 

@@ -43,7 +43,7 @@ pub struct KeyedTask {
     pub(super) retry: RetryPolicy,
 }
 
-/// Why a keyed task was rejected. Nothing has changed.
+/// The reason why a keyed task was rejected. Nothing has changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SubmitError {
@@ -61,7 +61,7 @@ pub enum SubmitError {
     Resources {
         /// The task.
         key: String,
-        /// What is wrong, and the fix.
+        /// The problem, and the fix.
         reason: String,
     },
     /// A constraint's regular expression is invalid.

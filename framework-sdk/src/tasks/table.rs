@@ -23,7 +23,7 @@ const PROGRESS: Table<String, TaskProgress> = Table::new("tasks/progress/");
 
 /// The tasks' part of the framework's 64 MiB.
 const STORED_LEN_MAX: usize = 56 << 20;
-/// What is set aside for a task's progress, so that a launch does not find the store full.
+/// The space reserved for a task's progress, so that a launch does not find the store full.
 const PROGRESS_LEN: usize = 1024;
 /// How many tasks that did not succeed `allot why` remembers.
 const RECENT_MAX: usize = 100;
@@ -36,7 +36,7 @@ pub(super) struct TaskAttempt {
     pub(super) agent: AgentId,
     pub(super) hostname: String,
     pub(super) launched: Timestamp,
-    /// Why the framework is killing it.
+    /// The reason why the framework is killing it.
     pub(super) stop: Option<StopReason>,
     #[serde(skip)]
     pub(super) is_starting: bool,
@@ -106,7 +106,7 @@ impl TaskRow {
         (self.progress.failures > 0 && self.progress.streak > 0).then_some(&last.agent)
     }
 
-    /// Until when it waits for a preferred agent.
+    /// The time until which it waits for a preferred agent.
     pub(super) fn restricted_until(&self, ready: Timestamp) -> Timestamp {
         let waits = !self.definition.preferred.is_empty() && self.avoided_agent().is_none();
         ready + self.definition.locality_delay * u32::from(waits)
@@ -334,7 +334,7 @@ impl TaskTable {
     }
 }
 
-/// What a task with this definition record may take of the store.
+/// The store space that a task with this definition record may use.
 fn record_len((key, value): &KeyValue) -> usize {
     3 * key.len() + value.as_ref().map_or(0, Vec::len) + PROGRESS_LEN
 }

@@ -1,4 +1,4 @@
-//! The executors of the framework under test, which hold resources of their own.
+//! The executors of the framework under test, which hold their own resources.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,12 +14,12 @@ struct Running {
     is_leaving: bool,
 }
 
-/// Those that run, by agent.
+/// The running executors, by agent.
 #[derive(Debug, Default)]
 pub(super) struct Executors(BTreeMap<(AgentId, ExecutorId), Running>);
 
 impl Executors {
-    /// A task is launched in `executor`, which takes from `pool` what it needs when it is new.
+    /// Adds a task to `executor`. A new executor takes its resources from `pool`.
     pub(super) fn enter(
         &mut self,
         agent: &AgentId,
@@ -52,7 +52,8 @@ impl Executors {
         running.tasks.insert(task.clone());
     }
 
-    /// A task has ended; returns what its executor held when that has ended with it.
+    /// Removes a task that has ended. Returns its executor's resources if the executor exited with
+    /// it.
     pub(super) fn leave(&mut self, agent: &AgentId, task: &TaskId) -> Option<Resources> {
         let (key, running) = self
             .0
@@ -63,7 +64,7 @@ impl Executors {
         self.exit(&key)
     }
 
-    /// The framework wants an executor to exit; returns what it held when it does so at once.
+    /// Shuts down an executor. Returns its resources if it exits immediately.
     pub(super) fn shut_down(
         &mut self,
         agent: &AgentId,

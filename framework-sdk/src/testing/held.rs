@@ -1,11 +1,11 @@
-//! The offers that the framework under test holds, and a word about those it forgot.
+//! The offers that the framework under test holds, with a check for forgotten ones.
 
 use std::collections::BTreeMap;
 
 use allotment_types::{AgentId, OfferId, Resources};
 
-/// Outstanding offers. A test that ends with one has found what would starve a real cluster, so
-/// dropping them panics and names the first.
+/// Outstanding offers. An offer left at the end of a test would starve a real cluster, so dropping
+/// them panics and names the first.
 #[derive(Debug, Default)]
 pub(super) struct Held(BTreeMap<OfferId, (AgentId, Resources)>);
 

@@ -1,4 +1,4 @@
-//! Launching tasks on what the framework under test accepted.
+//! Launches tasks on the offers that the framework under test accepted.
 
 use allotment_types::{AgentId, Resources, Timestamp};
 
@@ -9,10 +9,10 @@ use crate::carve;
 /// How tasks are launched.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Launch<'a> {
-    /// Plain amounts may come from what is reserved.
+    /// Plain amounts may come from reserved resources.
     Carved,
     AsAsked,
-    /// Together, in this executor.
+    /// As a group, in this executor.
     Group(&'a Executor),
 }
 

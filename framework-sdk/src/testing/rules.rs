@@ -1,11 +1,12 @@
-//! What a master refuses of a task or an executor by itself, whatever its offers hold.
+//! The master's validation of tasks and executors that does not depend on the offers.
 
 use crate::api::{Command, Executor, Task};
 
 /// The longest name, in bytes.
 const NAME_MAX: usize = 4096;
 
-/// Why a master would not launch this task; `group`: in this executor, together with others.
+/// The reason why a master would reject this task. `group` is the executor of its task group, if
+/// any.
 pub(super) fn refusal(task: &Task, group: Option<&Executor>) -> Option<&'static str> {
     if task.name.len() > NAME_MAX {
         return Some("its name is longer than 4096 bytes");

@@ -1,4 +1,4 @@
-//! Updates that the framework under test has not acknowledged, told again as agents do.
+//! The updates that the framework under test has not acknowledged. They are retried, as agents do.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,11 +21,11 @@ struct Waiting {
     is_repeated: bool,
 }
 
-/// By uuid, which is the order in which they were made.
+/// The unacknowledged updates, by uuid, which is the order of their creation.
 #[derive(Debug, Default)]
 pub(super) struct Updates {
     waiting: BTreeMap<Bytes, Waiting>,
-    /// Acknowledged after they were told several times: each time may be acknowledged.
+    /// Updates that were acknowledged after several deliveries. Each delivery may be acknowledged.
     settled: BTreeSet<Bytes>,
 }
 
@@ -63,7 +63,8 @@ impl Updates {
         self.waiting.values().map(|waiting| &waiting.update.task)
     }
 
-    /// What agents say again now: of each task the oldest. `all`: whether it is due or not.
+    /// The updates that agents retry now: the oldest of each task. With `all`, those that are not
+    /// due yet are included.
     pub(super) fn again(&mut self, now: Timestamp, all: bool) -> Vec<Update> {
         let mut seen = BTreeSet::new();
         let mut told = Vec::new();

@@ -1,4 +1,4 @@
-//! Executors, commands and groups between the typed API and the wire.
+//! Converts executors, commands and groups between the typed API and the wire.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use allotment_types::{AgentId, ExecutorId};
 use crate::api::{Command, Event, Executor, ExecutorEvent, Task, Uri};
 use crate::wire::MalformedEvent;
 
-/// Writes an executor.
+/// Converts an executor to its wire message.
 pub(crate) fn executor(executor: &Executor) -> mesos::ExecutorInfo {
     use mesos::executor_info::Type;
     let command = executor.command.as_ref();
@@ -31,7 +31,7 @@ pub(crate) fn executor(executor: &Executor) -> mesos::ExecutorInfo {
     }
 }
 
-/// Writes a command; `None` for what a custom executor makes of data.
+/// Converts a command to its wire message. `None` for a task that a custom executor interprets.
 pub(crate) fn command(
     command: &Command,
     env: &BTreeMap<String, String>,
@@ -69,7 +69,7 @@ pub(crate) fn command(
     })
 }
 
-/// Writes what a task asks of its container.
+/// Converts a task's container settings to their wire message.
 pub(crate) fn container(task: &Task) -> Option<mesos::ContainerInfo> {
     use mesos::volume::source::{self, SandboxPath, sandbox_path};
     let described = match &task.command {
@@ -117,10 +117,10 @@ fn duration(duration: Duration) -> mesos::DurationInfo {
     }
 }
 
-/// Reads what an executor said.
+/// Parses a message from an executor.
 ///
 /// # Errors
-/// A sentence about what is wrong with it.
+/// A message that describes the defect.
 pub(crate) fn message(wire: scheduler::event::Message) -> Result<Event, MalformedEvent> {
     news(
         &wire.agent_id,
@@ -129,10 +129,10 @@ pub(crate) fn message(wire: scheduler::event::Message) -> Result<Event, Malforme
     )
 }
 
-/// Reads that something is gone: an agent, or an executor.
+/// Parses a FAILURE event: a lost agent, or an executor that exited.
 ///
 /// # Errors
-/// A sentence about what is wrong with it.
+/// A message that describes the defect.
 pub(crate) fn failure(wire: &scheduler::event::Failure) -> Result<Event, MalformedEvent> {
     let agent = wire.agent_id.as_ref().ok_or(MalformedEvent::NoAgent)?;
     match &wire.executor_id {

@@ -1,4 +1,4 @@
-//! What a framework wants to be offered, and operations on offers, as Mesos writes them.
+//! Converts offer requirements and offer operations to and from Mesos' messages.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::wants::{
 };
 use crate::wire::MalformedEvent;
 
-/// Writes constraints; `None` when there are none.
+/// Converts the offer constraints. `None` if there are none.
 pub(crate) fn constraints(wants: &OfferRequirements) -> Option<scheduler::OfferConstraints> {
     if wants.constraints.is_empty() {
         return None;
@@ -66,7 +66,7 @@ fn constraint(constraint: &Constraint) -> scheduler::AttributeConstraint {
     }
 }
 
-/// Writes the smallest useful offers.
+/// Converts the minimum offer sizes.
 pub(crate) fn offer_filters(wants: &OfferRequirements) -> BTreeMap<String, mesos::OfferFilters> {
     use mesos::offer_filters::{MinAllocatableResources, ResourceQuantities};
     let quantities = |amounts: &BTreeMap<Name, Fixed>| ResourceQuantities {
@@ -90,7 +90,7 @@ pub(crate) fn offer_filters(wants: &OfferRequirements) -> BTreeMap<String, mesos
         .collect()
 }
 
-/// Writes a demand; `None` in its place ends one.
+/// Converts a demand. `None` withdraws the current one.
 pub(crate) fn request(role: &Role, demand: Option<&Demand>) -> mesos::Request {
     mesos::Request {
         agent_id: None,
@@ -106,7 +106,7 @@ pub(crate) fn request(role: &Role, demand: Option<&Demand>) -> mesos::Request {
     }
 }
 
-/// Writes the tasks that wait; `None`: the framework no longer says.
+/// Converts the pending tasks. `None` withdraws the statement.
 pub(crate) fn pending(role: &Role, tasks: Option<&[Pending]>) -> Vec<mesos::Request> {
     let request = |resources, count| mesos::Request {
         resources,
@@ -129,7 +129,7 @@ pub(crate) fn pending(role: &Role, tasks: Option<&[Pending]>) -> Vec<mesos::Requ
     }
 }
 
-/// Writes an operation on offers of `agent`.
+/// Converts an operation on offers of `agent`.
 pub(crate) fn operation(agent: &AgentId, operation: &Operation) -> mesos::offer::Operation {
     let mut wire = mesos::offer::Operation::default();
     let kind = match operation {
@@ -173,7 +173,7 @@ pub(crate) fn operation(agent: &AgentId, operation: &Operation) -> mesos::offer:
     wire
 }
 
-/// Reads a planned absence.
+/// Parses a maintenance window.
 pub(crate) fn unavailability(wire: &mesos::Unavailability) -> Unavailability {
     let nanos = |nanos: i64| u64::try_from(nanos).unwrap_or(0);
     Unavailability {
@@ -185,10 +185,10 @@ pub(crate) fn unavailability(wire: &mesos::Unavailability) -> Unavailability {
     }
 }
 
-/// Reads a request to leave an agent.
+/// Parses an inverse offer.
 ///
 /// # Errors
-/// A sentence about what is wrong with it.
+/// A message that describes the defect.
 pub(crate) fn inverse_offer(wire: &mesos::InverseOffer) -> Result<InverseOffer, MalformedEvent> {
     let id =
         OfferId::try_from(&wire.id).map_err(|e| MalformedEvent::InverseOfferId(e.to_string()))?;

@@ -162,7 +162,7 @@ impl Agent {
         self.perform(step.then, network, tasks);
     }
 
-    /// Cuts the power: containers end, and the master hears nothing.
+    /// Cuts the power: containers end, and the master is not notified.
     pub(crate) fn power_off(&mut self, now: Timestamp, tasks: &mut Tasks) {
         (self.core, self.connection) = (None, None);
         self.results.clear();

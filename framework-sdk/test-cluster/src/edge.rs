@@ -1,4 +1,4 @@
-//! What replaces a framework's `Service` in a test.
+//! The replacement for a framework's `Service` in a test.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -80,7 +80,8 @@ impl<F: Framework> std::fmt::Debug for Actions<F> {
 pub(crate) type Responses<F> =
     BTreeMap<RequestId, Option<Result<<F as Framework>::Response, Failure>>>;
 
-/// What an [`Edge`] can do. Calls and notices are dropped while the framework is down.
+/// The operations available to an [`Edge`]. Calls and notices are dropped while the framework is
+/// down.
 pub struct Context<'a, F: Framework> {
     pub(crate) world: World<'a>,
     pub(crate) responses: &'a mut Responses<F>,
@@ -147,7 +148,7 @@ impl<F: Framework> Context<'_, F> {
         }
     }
 
-    /// What waits in the cluster, or `None` during a failover.
+    /// The cluster's waiting work, or `None` during a failover.
     pub fn demand(&mut self) -> Option<DemandView> {
         match self.ask(Request::GetDemand)? {
             Reply::Demand(demand) => Some(demand),

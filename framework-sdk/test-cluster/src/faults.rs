@@ -144,7 +144,7 @@ impl TestCluster {
         self.agents[index].power_off(now, &mut self.tasks);
     }
 
-    /// Stops an agent in good order: it kills its tasks and unregisters.
+    /// Stops an agent gracefully: it kills its tasks and unregisters.
     #[track_caller]
     pub fn stop_agent(&mut self, hostname: &str) {
         let (index, stop) = (

@@ -159,7 +159,7 @@ impl TestCluster {
         self.typed(framework).running.as_ref().map(|it| &it.core)
     }
 
-    /// What the framework has committed.
+    /// The state that the framework has committed.
     pub fn stored<E: Edge>(
         &self,
         framework: FrameworkHandle<E>,
@@ -211,7 +211,8 @@ impl TestCluster {
         self.typed(framework).n_starts
     }
 
-    /// Why the process exited by itself, as after its removal. [`Self::restart`] starts it again.
+    /// The reason why the process exited by itself, for example after its removal.
+    /// [`Self::restart`] starts it again.
     pub fn exit_reason<E: Edge>(&self, framework: FrameworkHandle<E>) -> Option<&str> {
         self.typed(framework).exit_reason.as_deref()
     }

@@ -1,4 +1,4 @@
-//! What an operator changes and sees, through the master's own requests.
+//! An operator's commands and views, through the master's own requests.
 
 use std::time::Duration;
 

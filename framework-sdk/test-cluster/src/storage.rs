@@ -7,7 +7,7 @@ use allotment_framework_sdk::store::limits::{Cause, LimitError, Usage};
 
 /// The durable state of `F`. [`KeyValueStore`] and [`Fold`] cover most frameworks.
 pub trait Storage<F: Framework>: 'static {
-    /// What [`Framework::load`] gets.
+    /// The state that [`Framework::load`] gets.
     fn load(&self) -> F::Stored;
 
     /// Writes the atomic groups of one step.

@@ -1,4 +1,5 @@
-//! What containers do, and a record of every task that is independent of masters and frameworks.
+//! The behavior of containers, and a record of every task that is independent of masters and
+//! frameworks.
 
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use allotment_types::{FrameworkId, Resources, TaskId, Timestamp};
 
 use crate::TestCluster;
 
-/// What a task's container does.
+/// The behavior of a task's container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Behavior {
     pub(crate) start_delay: Duration,

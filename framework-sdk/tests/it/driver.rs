@@ -41,7 +41,7 @@ async fn disconnected(scheduler: &mut Scheduler) -> String {
     }
 }
 
-/// An address where nobody listens.
+/// An address on which nothing listens.
 async fn dead_address() -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     listener.local_addr().unwrap().to_string()
@@ -159,8 +159,8 @@ async fn garbage_does_not_end_the_subscription() {
 #[tokio::test]
 async fn a_slow_framework_holds_the_master_back_and_loses_nothing() {
     let (_master, stream, mut scheduler) = subscribed_with_heartbeat(0.1).await;
-    // Its heartbeats are 0.1 s apart: a framework that is slow for longer than five of them must
-    // not take its own slowness for the master's silence.
+    // Heartbeats are 0.1 s apart. A framework that is slow for more than five of them must not
+    // mistake its own slowness for the master's silence.
     let n = 20_000;
     let mut sending = tokio::spawn(async move {
         let text = "x".repeat(1000);

@@ -8,7 +8,7 @@ use allotment_framework_sdk::{
 use allotment_proto::allot;
 use prost::Message as _;
 
-/// Long for a loaded machine; nothing here takes a second.
+/// Long enough for a loaded machine. Nothing here takes a second.
 const PATIENCE: Duration = Duration::from_secs(60);
 const KEY: &str = "leader";
 
@@ -81,7 +81,7 @@ async fn a_watch_begins_with_what_is_there_and_misses_nothing() {
             store.commit(&[StoreOp::delete("a/n")]).await.unwrap()
         }
     });
-    // Begun anywhere among the writes, it hears all later ones.
+    // A watch that starts among the writes receives all later ones.
     let mut watch = store.watch("a/").await.unwrap();
     let mut values: Vec<u32> = Vec::new();
     let mut caught_up = false;
@@ -152,7 +152,7 @@ async fn a_leader_that_is_not_heard_of_loses_the_key_with_its_lease() {
     leads(&mut a).await;
     let mut b = Election::start(store(&master), terms("b", lease));
     follows(&mut b, "a").await;
-    // Without a word.
+    // Dropped without leaving the election.
     drop(a);
     leads(&mut b).await;
     master.stop().await;
@@ -193,7 +193,7 @@ async fn leadership_outlasts_a_restart_of_the_master_within_its_lease() {
     second.stop().await;
 }
 
-/// What a process that is dead, and one elsewhere, left behind without any lease.
+/// Writes the key, without a lease, as a dead process or one on another machine left it.
 async fn left_behind(store: &Store, change: impl Fn(&mut allot::Candidate)) {
     let entry = store.list(KEY).await.unwrap().remove(0);
     let mut candidate = allot::Candidate::decode(&*entry.value).unwrap();
@@ -220,7 +220,7 @@ async fn nobody_waits_for_the_lease_of_a_process_that_is_certainly_dead() {
     left_behind(&store, |c| c.boot_id = Some("another machine".to_owned())).await;
     let mut c = Election::start(store.clone(), terms("c", LONG));
     follows(&mut c, "b").await;
-    // Unless it knows that there is nobody else.
+    // Unless it knows that no other candidate exists.
     let alone = ElectionConfig {
         alone: true,
         ..terms("d", LONG)

@@ -87,7 +87,7 @@ async fn a_commit_whose_answer_was_lost_is_neither_repeated_nor_taken_for_a_take
     let master = master(folder.path(), 0).await;
     let store = store(&master);
     let fence = open(&store).await;
-    // The store after a first attempt of which the fence heard nothing.
+    // The store after a first attempt whose response the fence did not receive.
     let (process, count) = epoch(&store).await;
     let next = format!("{process} {}", count + 1);
     let attempt = [StoreOp::put("a", "1"), StoreOp::put("epoch", next)];

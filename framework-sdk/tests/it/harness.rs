@@ -1,4 +1,4 @@
-//! What the harness says to frameworks that a cluster would refuse or starve with.
+//! The harness' errors for frameworks that a cluster would reject, or that would starve it.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -15,7 +15,7 @@ fn sleep(id: &str) -> Task {
     task(id, "cpus:1", Command::Shell("sleep 9".to_owned()))
 }
 
-/// A framework that does with each offer what the test says, and acknowledges nothing.
+/// A framework that answers each offer as the test specifies, and acknowledges nothing.
 fn offered(
     mut answer: impl FnMut(Offer) -> Option<Call>,
 ) -> Harness<impl FnMut(Timestamp, Event) -> Vec<Call>> {
@@ -174,7 +174,7 @@ fn updates_that_are_not_acknowledged_come_again() {
     cluster.disconnected();
     cluster.subscribed();
     assert_eq!(heard.borrow().len(), 3);
-    // Each time may be acknowledged; after the first it is over.
+    // Each delivery may be acknowledged. The retries stop after the first acknowledgement.
     for update in heard.take() {
         cluster.perform(Vec::from_iter(update.acknowledgement()));
     }

@@ -1,5 +1,5 @@
-//! The SDK against the real master over TCP. The agent is scripted: a gRPC client that registers
-//! and says what the test tells it; the real one has processes, which these tests are not about.
+//! The SDK against the real master over TCP. The agent is a scripted gRPC client that registers and
+//! sends what the test specifies, because these tests do not concern real processes.
 
 use crate::scripted::{ScriptedAgent, master};
 use allotment_framework_sdk::api::TaskState;
@@ -92,7 +92,7 @@ async fn a_launch_on_an_offer_that_is_gone_ends_in_dropped_and_never_in_silence(
     let Some(Event::Offers(mut offers)) = scheduler.next().await else {
         panic!("no offer");
     };
-    // The agent goes away with the offer on its way.
+    // The agent disconnects while the offer is in flight.
     drop(agent);
     let offer = offers.remove(0);
     scheduler

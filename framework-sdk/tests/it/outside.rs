@@ -1,4 +1,4 @@
-//! The guide's `Cargo.toml`, as it stands there, builds its examples outside of this checkout.
+//! The guide's `Cargo.toml`, unchanged, builds its examples outside of this checkout.
 
 use std::path::Path;
 use std::process::Command;
@@ -15,10 +15,10 @@ fn cargo_toml() -> &'static str {
 #[ignore = "slow"]
 fn the_cargo_toml_of_the_guide_builds_its_examples_outside_of_the_checkout() {
     let checkout = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    // Not below the checkout: whatever is there belongs to its workspace.
+    // Not below the checkout, where a package would belong to its workspace.
     let outside = tempfile::tempdir().unwrap();
     let package = outside.path().join("mapreduce");
-    // What comes from crates.io is compiled by the first run alone.
+    // Dependencies from crates.io are compiled only by the first run.
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).join("outside");
     std::fs::create_dir_all(package.join("src/bin")).unwrap();
     std::os::unix::fs::symlink(checkout, outside.path().join("allotment")).unwrap();
@@ -32,7 +32,7 @@ fn the_cargo_toml_of_the_guide_builds_its_examples_outside_of_the_checkout() {
         let example = checkout.join("examples").join(example);
         std::fs::copy(example, package.join(place)).unwrap();
     }
-    // The versions that are here already; a user's cargo takes the newest.
+    // Uses the versions that are already available here. A user's cargo takes the newest.
     std::fs::copy(checkout.join("Cargo.lock"), package.join("Cargo.lock")).unwrap();
 
     let built = Command::new(env!("CARGO"))

@@ -1,4 +1,4 @@
-//! Sandboxes by agent, against the real master: agents move, go away and leave.
+//! Sandboxes by agent, against the real master: agents move, disconnect and leave.
 
 use crate::scripted::{ScriptedAgent, master};
 use allotment_framework_sdk::sandbox::{Sandboxes, SandboxesError, Window};
@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
 
-/// The port of an agent that has one task, `t`, whose `stdout` is its own name.
+/// The sandbox service of an agent that has one task, `t`, whose `stdout` is the agent's name.
 struct Port(&'static str);
 
 #[tonic::async_trait]
@@ -41,7 +41,7 @@ impl Sandbox for Port {
     }
 }
 
-/// Something that serves at an address until it is stopped.
+/// A server that listens at an address until it is stopped.
 struct Served {
     url: String,
     stop: oneshot::Sender<()>,
@@ -104,7 +104,7 @@ async fn an_agent_that_came_back_elsewhere_is_found_there() {
         Err(SandboxesError::NotFound(_))
     ));
 
-    // Away: whatever is wrong, it is worth waiting for.
+    // While the agent is disconnected, every error is temporary.
     drop(agent);
     before.stop().await;
     let away = reader.reads("t").await.unwrap_err();
@@ -132,7 +132,8 @@ async fn another_agent_at_the_old_address_is_not_believed() {
         agent: agent.id.value.parse().unwrap(),
     };
     drop(agent);
-    // The master may notice a moment later; then only the agent itself could say "not found".
+    // The master may notice a moment later. Until then, "not found" is attributed to the agent
+    // itself.
     let said = loop {
         match reader.reads("of-the-agent-that-left").await.unwrap_err() {
             SandboxesError::NotFound(_) => tokio::task::yield_now().await,

@@ -1,4 +1,4 @@
-//! Scenarios over the pure session: each step is a sentence, and what a step asks must be named.
+//! Scenario tests of the pure session. A test must assert every effect of each step.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ impl Story {
         }
     }
 
-    /// A session that is subscribed as F1, with nothing left to see.
+    /// A session that is subscribed as F1, with no effects left to assert.
     fn subscribed() -> Self {
         let mut story = Self::new(&["m1:1"]);
         story.connects_to("m1:1");
@@ -46,7 +46,7 @@ impl Story {
         self.seen = self.session.step(self.now, input).then;
     }
 
-    /// Lets time pass up to the next deadline.
+    /// Advances time to the next deadline.
     fn tick(&mut self) -> Duration {
         let deadline = self.session.next_deadline().expect("a deadline");
         let waited = deadline.since(self.now);
@@ -55,7 +55,7 @@ impl Story {
         waited
     }
 
-    /// Which SUBSCRIBE of which process this is.
+    /// The process and attempt number of a SUBSCRIBE.
     fn attempt_of(subscribe: &scheduler::Call) -> (u64, u64) {
         let attempt = subscribe.subscribe.as_ref().unwrap().attempt.unwrap();
         (attempt.process, attempt.number)
@@ -84,7 +84,7 @@ impl Story {
         self.seen.remove(0)
     }
 
-    /// The stream broke when `t1` was sent, and there is another one now.
+    /// A session whose stream broke when `t1` was sent, and that has reconnected.
     fn with_a_launch_in_doubt() -> Self {
         let mut s = Self::subscribed();
         s.offered("O1");
@@ -102,7 +102,8 @@ impl Story {
         assert_eq!(self.seen, []);
     }
 
-    /// Ticks until a connection is asked for; returns the pause before it and the SUBSCRIBE.
+    /// Ticks until the session requests a connection. Returns the delay before it, and the
+    /// SUBSCRIBE.
     fn connects_to(&mut self, expected: &str) -> (Duration, scheduler::Call) {
         let waited = self.tick();
         match self.see() {
@@ -281,7 +282,7 @@ fn every_master_is_tried_before_the_pause_and_each_reason_is_told_once() {
     assert!(*rounds.last().unwrap() >= BACKOFF_MAX / 2);
 }
 
-/// The pauses before each of ten reconnections, when every subscription lives this long.
+/// The delays before each of ten reconnections, if every subscription lasts this long.
 fn pauses_after_subscriptions_of(life: Duration) -> Vec<Duration> {
     let mut s = Story::subscribed();
     let again = |_| {
@@ -440,7 +441,7 @@ fn a_launch_in_flight_when_the_stream_broke_is_reconciled() {
 fn a_launch_in_doubt_is_asked_about_again_until_the_master_answers() {
     let mut s = Story::with_a_launch_in_doubt();
     assert!(s.sends().reconcile.is_some());
-    // The master lives and says nothing of it while the agent has yet to come back.
+    // The master is alive, but does not report the task until its agent reregisters.
     let since = s.now;
     let mut asked_at = Vec::new();
     for _ in 0..40 {
@@ -467,7 +468,7 @@ fn a_launch_in_doubt_keeps_its_agent_and_is_asked_about_until_that_is_back() {
     let mut s = Story::with_a_launch_in_doubt();
     let asked = s.sends().reconcile.unwrap().tasks;
     assert!(asked[0].agent_id.is_some());
-    // The framework's own question names no agent, and must not make the session forget it.
+    // The framework's own reconciliation names no agent, and must not make the session forget it.
     s.says(Call::Reconcile(vec![("t1".parse().unwrap(), None)]));
     assert_eq!(s.sends().reconcile.unwrap().tasks, asked);
     s.hears(update("t1", TaskState::TaskUnreachable, 1));
@@ -491,7 +492,7 @@ fn what_a_framework_asks_after_its_restart_is_asked_again_until_the_master_answe
     assert_eq!(s.sends().reconcile.unwrap().tasks.len(), 2);
     s.hears(update("t2", TaskState::TaskRunning, 1));
     s.see();
-    // The agent of the other one has yet to come back to a master that was restarted, too.
+    // The other task's agent has not yet reregistered with a master that was also restarted.
     s.now = s.now + Duration::from_secs(5);
     s.input(Input::Tick);
     let again = s.sends().reconcile.unwrap().tasks;
@@ -793,7 +794,7 @@ fn every_subscribe_says_whose_and_which_it_is() {
     story.seen.clear();
     let (_, second) = story.connects_to("m1:1");
     assert_eq!(Story::attempt_of(&second), (7, 2));
-    // What a master says to one that came late reaches a stream that counts for nothing.
+    // A master's response to a late SUBSCRIBE arrives on a stale stream, which is ignored.
     story.input(Input::Closed {
         connection: 1,
         reason: "this is SUBSCRIBE number 1".to_owned(),

@@ -31,7 +31,7 @@ fn cluster(
     Harness<impl FnMut(Timestamp, Event) -> Vec<Call> + use<>>,
 ) {
     let sweep = Rc::new(RefCell::new(Sweep::default()));
-    // The last one waiting goes first.
+    // The last waiting task is launched first.
     sweep.borrow_mut().waiting = tasks.iter().rev().map(|id| task(id)).collect();
     let core = sweep.clone();
     let mut cluster = Harness::new(move |_now, event| core.borrow_mut().step(event));

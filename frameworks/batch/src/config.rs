@@ -1,4 +1,4 @@
-//! How a batch framework is set up.
+//! Configuration of the batch framework.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,17 +12,17 @@ use allotment_framework_sdk::runtime::Launch;
 use allotment_framework_sdk::security::Credentials;
 use allotment_types::Role;
 
-/// How long the masters keep our tasks while we are away: a week, so that a weekend without
-/// anybody to restart the process costs no running job.
+/// How long the masters keep the framework's tasks while it is disconnected. A week, so that no
+/// running job is lost if nobody restarts the process over a weekend.
 pub const FAILOVER_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// What a batch framework needs to know.
+/// The settings of a batch framework process.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Config {
-    /// Where to serve; port 0 takes a free one.
+    /// The listen address. Port 0 selects a free port.
     pub listen: SocketAddr,
-    /// Holds the queue and its history; made when it is not there. Of several processes with one
-    /// folder one serves, and the others stand by.
+    /// The directory for the queue and its history, created if missing. If several processes share
+    /// it, one is the leader and the others are standbys.
     pub data_dir: PathBuf,
     /// The masters, tried in turn: `host:port` or `http://host:port`.
     pub masters: Vec<String>,
@@ -30,39 +30,42 @@ pub struct Config {
     pub name: String,
     /// The Unix user that jobs run as.
     pub user: String,
-    /// Where that and this process are root: a job whose owner has an account here runs as him instead.
+    /// If both `user` and this process are root, run a job as its owner when the owner has a local
+    /// account.
     pub as_owners: bool,
     /// Under root, run jobs as their owners even if `user` is not root.
     pub multi_user: bool,
     /// For the ClassAd function `userMap`.
     pub user_maps: UserMaps,
-    /// The role to take offers in.
+    /// The role in which the framework receives offers.
     pub role: Role,
-    /// Takes the place of `role` in an installation that starts without state, and is kept from then on.
+    /// Replaces `role` in an installation that starts without state, and is persisted from then on.
     pub role_if_new: Option<Role>,
-    /// What this machine is called; agents of the same name, and agents that serve on a loopback
-    /// address, are taken to see the same files.
+    /// This machine's hostname. Agents with the same hostname, and agents on a loopback address,
+    /// are assumed to share its file system.
     pub hostname: String,
     /// Agents with this `FileSystemDomain` attribute share this machine's files.
     pub file_system_domain: Option<String>,
-    /// Where agents on other machines, which fetch input files, and standbys reach this process,
-    /// `http://host:port`; `None`: the address it listens on.
+    /// The URL (`http://host:port`) at which standbys and remote agents, which fetch input files,
+    /// reach this process. `None` means the listen address.
     pub advertised_url: Option<String>,
-    /// How long a standby leaves the queue to a process that is not heard of.
+    /// How long a standby waits for an unresponsive leader before taking over the queue.
     pub leader_lease: Duration,
     /// How long a run on an unreachable agent is kept before its job runs again.
     pub unreachable_grace: Duration,
-    /// By some other means there are no other processes with this folder.
+    /// Whether it is guaranteed externally that no other process uses the data directory.
     pub alone: bool,
-    /// Memory of a job that asks for none, in MiB.
+    /// The memory of a job without a memory request, in MiB.
     pub default_memory_mib: u64,
-    /// How much there is of what jobs share (`concurrency_limits`), in thousandths, by name in lower case.
+    /// The capacity of each concurrency limit (`concurrency_limits`) in thousandths, keyed by
+    /// lowercase name.
     pub limits: BTreeMap<String, u64>,
-    /// How many finished jobs are remembered.
+    /// The maximum number of finished jobs in the history.
     pub history_max: u64,
-    /// How many unfinished jobs the queue takes.
+    /// The maximum number of unfinished jobs in the queue.
     pub queue_max: u64,
-    /// What it shows others, and whom it believes; none: everything is in the clear.
+    /// The identity that this process presents and the CAs that it trusts. Without credentials, all
+    /// traffic is plaintext.
     pub credentials: Credentials,
 }
 
@@ -85,8 +88,8 @@ impl Default for Config {
             leader_lease: Duration::from_secs(10),
             unreachable_grace: Duration::ZERO,
             alone: false,
-            // Room for an interpreter; HTCondor would guess from the executable's size, which
-            // says nothing about what a script needs, and here the limit is enforced.
+            // Enough for an interpreter. HTCondor estimates from the executable's size, which does
+            // not reflect a script's needs, and here the limit is enforced.
             default_memory_mib: 128,
             limits: BTreeMap::new(),
             history_max: 100_000,
@@ -118,30 +121,30 @@ impl From<Launch> for Config {
     }
 }
 
-/// Why a [`Config`] was refused.
+/// The reason why a [`Config`] is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    /// Memory of zero would be no limit.
+    /// The default memory is zero, which would mean no limit.
     #[error("default_memory_mib is 0; jobs without a memory request need at least 1 MiB")]
     NoMemory,
-    /// Fewer jobs than one submission may hold.
+    /// `queue_max` is out of range.
     #[error("queue_max is {given} but must be between 1 and {max}")]
     Queue {
-        /// What was given.
+        /// The configured value.
         given: u64,
-        /// The most that is accepted.
+        /// The largest accepted value.
         max: u64,
     },
-    /// The lease cannot be kept.
+    /// The leader lease duration is invalid.
     #[error(transparent)]
     Lease(#[from] LeaseError),
 }
 
 impl Config {
-    /// Checks what can be checked without touching the machine.
+    /// Runs the checks that need no access to the machine.
     ///
     /// # Errors
-    /// [`ConfigError`], with the values at odds.
+    /// [`ConfigError`], with the offending values.
     pub fn validate(&self) -> Result<(), ConfigError> {
         const QUEUE_LIMIT: u64 = 10_000_000;
         if self.default_memory_mib == 0 {

@@ -1,13 +1,14 @@
 //! The batch framework: HTCondor's submit files over a durable queue.
 //!
-//! - [`submit`]: submit files, on the submitting side.
-//! - [`client`]: the typed client. [`condor`]: HTCondor's commands, on top of it.
+//! - [`submit`]: client-side parsing of submit files.
+//! - [`client`]: the typed client. [`condor`]: HTCondor's commands, built on it.
 //! - [`core`]: the queue as a pure state machine.
-//! - [`dag`]: graphs of jobs, as DAGMan has them.
-//! - [`store`]: what is durable, and the event logs.
-//! - [`config`]: how it is set up.
-//! - `edge`: the process around the queue, from [`start`] on: gRPC, HTTP and output transfer.
-//! - `owner`: files with the rights of a job's owner; [`pieces`]: files to and from submitters elsewhere.
+//! - [`dag`]: DAGMan-compatible workflows.
+//! - [`store`]: persistent state and event logs.
+//! - [`config`]: configuration.
+//! - `edge`: the I/O around the queue, launched by [`start`]: gRPC, HTTP and output transfer.
+//! - `owner`: file access with the permissions of a job's owner.
+//! - [`pieces`]: chunked file transfer to and from remote submitters.
 
 pub mod client;
 pub mod condor;

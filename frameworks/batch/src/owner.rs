@@ -1,4 +1,4 @@
-//! Touching files with the rights of a job's owner.
+//! File access with the permissions of a job's owner.
 
 use std::fs::File;
 use std::io;
@@ -10,7 +10,7 @@ use nix::unistd::geteuid;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 
-/// The account of this name; `None`: this machine has none, or it is root's.
+/// Looks up a local account by name. Returns `None` if it does not exist or is root.
 pub(crate) fn find(name: &str) -> io::Result<Option<JobUser>> {
     let account = accounts::by_name(name)?.filter(|account| account.uid != 0);
     Ok(account.map(|account| JobUser {
@@ -21,7 +21,8 @@ pub(crate) fn find(name: &str) -> io::Result<Option<JobUser>> {
     }))
 }
 
-/// Does `work` as `user`; `None`: as this process. It must start no thread, which would stay that user.
+/// Runs `work` as `user`, or as this process for `None`. `work` must not spawn a thread, which
+/// would keep that user's identity.
 pub(crate) fn act_as<T>(
     user: Option<&JobUser>,
     work: impl FnOnce() -> io::Result<T>,
@@ -46,8 +47,8 @@ pub(crate) fn act_as<T>(
     accounts::act_as(Some(&account), work)
 }
 
-/// Opens a file as `user`. No pipe is waited for, and `/proc/self/fd` does not lead him to what this
-/// process has open for others.
+/// Opens a file as `user`. Never blocks on a pipe, and does not follow `/proc/self/fd` links to
+/// files that this process has open for other users.
 pub(crate) fn open(user: Option<&JobUser>, path: &Path, flags: OFlags) -> io::Result<File> {
     let flags = flags | OFlags::CLOEXEC | OFlags::NONBLOCK | OFlags::NOCTTY;
     let mode = Mode::from_raw_mode(if flags.contains(OFlags::CREATE) {
@@ -71,9 +72,9 @@ pub(crate) fn read(user: Option<&JobUser>, path: &Path) -> io::Result<File> {
     regular(user, open(user, path, OFlags::RDONLY)?)
 }
 
-/// Passes a file that was opened as `user`, if it is a regular one.
+/// Returns a file that was opened as `user` if it is a regular file, and an error otherwise.
 pub(crate) fn regular(user: Option<&JobUser>, file: File) -> io::Result<File> {
-    // A thread may read more of its own process than its user may.
+    // Reject `/proc`: a thread can read more about its own process than its user is allowed to.
     let is_ours =
         user.is_some() && rustix::fs::fstatfs(&file)?.f_type == rustix::fs::PROC_SUPER_MAGIC;
     if is_ours || !file.metadata()?.is_file() {
@@ -82,7 +83,7 @@ pub(crate) fn regular(user: Option<&JobUser>, file: File) -> io::Result<File> {
     Ok(file)
 }
 
-/// Opens an event log to add to it.
+/// Opens an event log for appending.
 pub(crate) fn append(user: Option<&JobUser>, path: &str) -> io::Result<File> {
     open(
         user,

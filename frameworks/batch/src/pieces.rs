@@ -1,4 +1,4 @@
-//! Files and folders as the pieces in which they travel between a queue and submitters elsewhere.
+//! Splits files and directories into chunks for transfer between the queue and remote submitters.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Read as _};
@@ -7,21 +7,22 @@ use std::path::{Path, PathBuf};
 
 use allotment_proto::allot::FilePiece;
 
-/// The most bytes of a file in one piece.
+/// The maximum number of file bytes in one chunk.
 pub const PIECE: usize = 1024 * 1024;
-/// The deepest folders that are sent: links can make circles.
+/// The maximum directory depth that is sent, because symlinks can form cycles.
 const DEPTH_MAX: usize = 64;
 
-/// All of a file or folder, each folder before what is in it. Links are followed.
+/// An iterator over the chunks of a file or directory tree. A directory precedes its contents.
+/// Symlinks are followed.
 #[derive(Debug)]
 pub struct Pieces {
-    /// What is to come: where it is, what it is called, and how deep it lies.
+    /// The entries still to visit: local path, transfer name and depth.
     open: Vec<(PathBuf, String, usize)>,
     file: Option<(File, FilePiece)>,
 }
 
 impl Pieces {
-    /// Of what is at `path`, under `name`.
+    /// Iterates over the file or directory at `path`, sending it as `name`.
     pub fn new(path: &str, name: &str) -> Self {
         Self {
             open: vec![(path.into(), name.trim_end_matches('/').to_owned(), 0)],
@@ -52,7 +53,7 @@ impl Pieces {
                 return Ok(None);
             };
             let found = match fs::metadata(&path) {
-                // A link that leads nowhere is nothing to send.
+                // Skip dangling symlinks.
                 Err(error) if error.kind() == io::ErrorKind::NotFound && depth > 0 => continue,
                 found => found?,
             };
@@ -90,13 +91,14 @@ impl Iterator for Pieces {
     }
 }
 
-/// Writes a piece of a file to `path`; whether it was the last one, which puts the file on disk.
+/// Writes one chunk of a file to `path`. Returns whether it was the last chunk, after which the
+/// file is synced to disk.
 ///
 /// # Errors
-/// What the system says, or pieces before it are missing.
+/// An I/O error occurs, or an earlier chunk is missing.
 pub fn write(piece: &FilePiece, path: &Path) -> io::Result<bool> {
     if piece.offset() == 0 {
-        // An earlier one may not be writable.
+        // An existing file may be read-only.
         let _ = fs::remove_file(path);
     }
     let file = OpenOptions::new()

@@ -1,13 +1,15 @@
-//! The durable queue: one redb database in the data folder, one transaction per turn.
+//! The durable queue: one redb database in the data directory, with one transaction per turn of the
+//! event loop.
 //!
-//! Event-log text is durable here, with the length the log file had, before it is appended to the
-//! file; after a crash each text is looked for at its place and appended only when it is missing
-//! or torn. So the database and the log never disagree on whether a job is complete. What a file
-//! cannot take now, because its disk is full or its folder away, stays here until it can.
+//! Event-log text is persisted here, together with the log file's length, before it is appended to
+//! the file. After a crash, each text is checked at its offset and appended only if it is missing
+//! or torn. The database and the log therefore never disagree on whether a job is complete. Text
+//! that cannot be written, because the disk is full or the directory is unavailable, stays here
+//! until the write succeeds.
 //!
-//! - `load`: the queue as it was left, if this version knows its format.
-//! - `logs`: the files of event logs.
-//! - `reader`: the history for those who ask.
+//! - `load`: recovers the queue, if this version supports its format.
+//! - `logs`: event log files.
+//! - `reader`: history queries.
 
 mod load;
 mod logs;
@@ -39,70 +41,72 @@ const CLUSTERS: TableDefinition<'_, u32, &[u8]> = TableDefinition::new("clusters
 const LIVE: TableDefinition<'_, u32, ()> = TableDefinition::new("live");
 const JOBS: TableDefinition<'_, (u32, u32), &[u8]> = TableDefinition::new("jobs");
 const HISTORY: TableDefinition<'_, (u32, u32), &[u8]> = TableDefinition::new("history");
-/// The history by the order of the ends.
+/// The history in order of completion.
 const ORDER: TableDefinition<'_, u64, (u32, u32)> = TableDefinition::new("order");
-/// Those of them that are left in the queue. They stay in `HISTORY` when `ORDER` forgets them.
+/// The finished jobs that are left in the queue. They stay in `HISTORY` when they are pruned from
+/// `ORDER`.
 const LEFT: TableDefinition<'_, u64, (u32, u32)> = TableDefinition::new("left");
 /// Event-log text that may not be in its file yet.
 const OUTBOX: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("outbox");
 
-/// The file that names the cluster.
+/// The file that holds the id of the Allotment cluster.
 const CLUSTER: &str = "cluster";
 const FRAMEWORK: &str = "framework";
 const NEXT_CLUSTER: &str = "next_cluster";
 
-/// What redb may keep in memory: the queue itself is in ours.
+/// The size of redb's cache. It can be small because the queue itself is held in memory.
 const CACHE_BYTES: usize = 8 * 1024 * 1024;
-/// Log text that is synced to its files and taken out of the outbox in one go.
+/// The amount of log text after which the log files are synced and the text is removed from the
+/// outbox.
 const OUTBOX_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Why the data folder cannot be used, or a write failed.
+/// The data directory cannot be used, or a write failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// Another process has it.
+    /// Another process holds the directory's lock.
     #[error("{} is in use by another process; stop it or choose another directory", .0.display())]
     InUse(PathBuf),
-    /// The system refuses.
+    /// A file system operation failed.
     #[error("{what} {}: {source}", path.display())]
     Io {
-        /// What was tried: "cannot open".
+        /// The failed operation, such as "cannot open".
         what: &'static str,
-        /// On what.
+        /// The affected path.
         path: PathBuf,
-        /// What the system says.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// The database refuses.
+    /// A database operation failed.
     #[error("{what}: {source}")]
     Database {
-        /// What was tried.
+        /// The failed operation.
         what: &'static str,
-        /// What it says.
+        /// The underlying error.
         source: Box<redb::Error>,
     },
-    /// It was written by a later version, in a format that this one does not know.
+    /// A later version wrote the queue in a format that this version does not support.
     #[error(
         "the queue has format {found}, and this version of Allotment reads up to format \
          {FORMAT}; start the version that wrote it or a later one, or choose another directory"
     )]
     Newer {
-        /// Its format.
+        /// The stored format version.
         found: u32,
     },
-    /// A record that cannot be read.
+    /// A record cannot be decoded.
     #[error(
         "the database contains a {kind} that cannot be read ({source}); restore it from a backup"
     )]
     Damaged {
-        /// What kind of record.
+        /// The kind of record.
         kind: &'static str,
-        /// Why.
+        /// The decoding error.
         source: prost::DecodeError,
     },
 }
 
 impl StoreError {
-    /// Whether another process has the database open, which may end.
+    /// Whether another process has the database open, which may be temporary.
     pub fn is_in_use(&self) -> bool {
         match self {
             Self::InUse(_) => true,
@@ -122,7 +126,7 @@ fn database<E: Into<redb::Error>>(what: &'static str) -> impl FnOnce(E) -> Store
 const WRITE: &str = "cannot write to the queue's database";
 const READ: &str = "cannot read the queue's database";
 
-/// The writing side; one per process.
+/// The write side of the queue's database. There is one per process.
 #[derive(Debug)]
 pub struct Store {
     db: Arc<Database>,
@@ -131,18 +135,18 @@ pub struct Store {
     live: BTreeSet<u32>,
     logs: Logs,
     next_text: u64,
-    /// Texts that are in their files but maybe not on disk, by file.
+    /// The outbox entries that were written to their files but not yet synced, by file.
     unsynced: BTreeMap<String, Vec<u64>>,
     unsynced_bytes: usize,
-    /// Texts that are not in their files yet, by file and in order.
+    /// The outbox entries that are not yet written, by file and in order.
     owed: BTreeMap<String, VecDeque<u64>>,
-    /// Held as long as the process uses the folder.
+    /// Held for as long as the process uses the directory.
     _lock: File,
 }
 
 impl Store {
-    /// The name of the queue in `folder`, for those who agree on who serves it; made with the
-    /// folder when there is none.
+    /// Returns the name of the queue in `folder`, which identifies it in leader election. Creates
+    /// the name and the directory if they are missing.
     ///
     /// # Errors
     /// [`StoreError::Io`].
@@ -154,7 +158,7 @@ impl Store {
         std::fs::create_dir_all(folder).map_err(io("cannot create", folder))?;
         let path = folder.join("name");
         if !path.exists() {
-            // Whole or not at all, and the first of several processes wins, also over NFS.
+            // A hard link is atomic and the first of several processes wins, even over NFS.
             let name = uuid::Uuid::new_v4().to_string();
             let draft = folder.join(format!("name-{name}"));
             std::fs::write(&draft, &name).map_err(io("cannot write", &draft))?;
@@ -171,14 +175,14 @@ impl Store {
         Ok(name.trim().to_owned())
     }
 
-    /// The cluster that the queue in `folder` belongs to, once it is known. Beside the database,
-    /// because processes that stand by must know it, too.
+    /// The id of the cluster that the queue in `folder` belongs to, if known. It is stored outside
+    /// the database because standbys need it too.
     pub fn cluster(folder: &Path) -> Option<String> {
         let text = std::fs::read_to_string(folder.join(CLUSTER)).ok()?;
         Some(text.trim().to_owned()).filter(|id| !id.is_empty())
     }
 
-    /// Writes down to which cluster the queue in `folder` belongs.
+    /// Persists the id of the cluster that the queue in `folder` belongs to.
     ///
     /// # Errors
     /// [`StoreError::Io`].
@@ -196,10 +200,10 @@ impl Store {
         })
     }
 
-    /// Opens the database of `folder`, makes the event logs complete and loads the queue.
+    /// Opens the database in `folder`, writes pending event-log text and loads the queue.
     ///
     /// # Errors
-    /// [`StoreError`]: in use, not writable, damaged, or of a later version.
+    /// [`StoreError`]: the database is in use, not writable, corrupt, or from a later version.
     pub fn open(folder: &Path, history_max: u64) -> Result<(Self, Durable), StoreError> {
         let io = |what, path: &Path| {
             let path = path.to_owned();
@@ -222,7 +226,8 @@ impl Store {
             .set_cache_size(CACHE_BYTES)
             .create(folder.join("queue.redb"))
             .map_err(database("cannot open the queue's database"))?;
-        // It has everybody's variables. A disk that knows no permissions has no other users either.
+        // The database holds every user's environment variables. Errors are ignored: a file system
+        // without permissions has no other users.
         let path = folder.join("queue.redb");
         let _ = std::fs::metadata(&path).and_then(|found| {
             std::fs::set_permissions(
@@ -249,7 +254,7 @@ impl Store {
         Ok((store, durable))
     }
 
-    /// The reading side.
+    /// Returns a handle for history queries.
     pub fn reader(&self) -> Reader {
         Reader {
             db: Arc::clone(&self.db),
@@ -257,14 +262,14 @@ impl Store {
         }
     }
 
-    /// Makes `records` durable, all or none, and appends their event-log text.
+    /// Persists `records` atomically and appends their event-log text.
     ///
     /// # Errors
-    /// [`StoreError`]; nothing of the records counts then.
+    /// [`StoreError`]. None of the records takes effect in that case.
     pub fn commit(&mut self, records: Vec<Record>) -> Result<(), StoreError> {
         let mut texts: BTreeMap<String, Vec<OutboxText>> = BTreeMap::new();
         let mut txn = self.db.begin_write().map_err(database(WRITE))?;
-        // One fsync per turn: what is told to anybody follows it.
+        // One fsync per turn. All replies and messages are sent after it.
         txn.set_durability(Durability::Immediate)
             .map_err(database(WRITE))?;
         let mut ended = Vec::new();
@@ -314,7 +319,7 @@ impl Store {
                     }
                     Record::Dismissed(key, sequence) => {
                         let was_left = txn.open_table(LEFT)?.remove(sequence)?.is_some();
-                        // One that is too old for the history is the next to be pruned.
+                        // A job that is too old for the history is pruned next.
                         if was_left && order.insert(sequence, pair(key))?.is_none() {
                             self.history_len += 1;
                         }
@@ -357,7 +362,7 @@ impl Store {
             self.unsynced_bytes = 0;
             for (path, sequences) in std::mem::take(&mut self.unsynced) {
                 if failed.contains(&path) {
-                    // What is there after all is found there and not written again.
+                    // The retry detects text that did reach the file and does not write it again.
                     let owed = self.owed.entry(path).or_default();
                     for sequence in sequences.into_iter().rev() {
                         owed.push_front(sequence);
@@ -371,7 +376,7 @@ impl Store {
         Ok(())
     }
 
-    /// Puts a text into its file, behind those that the file could not take before.
+    /// Appends a text to its log file, or queues it behind earlier texts that could not be written.
     fn append(&mut self, sequence: u64, row: &OutboxText) {
         if let Some(owed) = self.owed.get_mut(&row.log()) {
             return owed.push_back(sequence);
@@ -392,15 +397,15 @@ impl Store {
         self.unsynced_bytes += row.text.len();
     }
 
-    /// Whether event logs lack texts that they could not take.
+    /// Whether any event-log text is waiting for a retry.
     pub fn owes_logs(&self) -> bool {
         !self.owed.is_empty()
     }
 
-    /// Tries again to write what event logs lack.
+    /// Retries the event-log writes that failed.
     ///
     /// # Errors
-    /// [`StoreError`] about the database; a log that still cannot be written is none.
+    /// [`StoreError`] if the database fails. A log that is still not writable is not an error.
     pub fn write_owed_logs(&mut self) -> Result<(), StoreError> {
         for (path, mut sequences) in std::mem::take(&mut self.owed) {
             while let Some(sequence) = sequences.front().copied() {
@@ -454,8 +459,8 @@ impl Store {
         Ok(out)
     }
 
-    /// Once in a while: puts the log files on disk, so that their texts need not be kept here; the
-    /// files with which that failed.
+    /// Once enough text has accumulated, syncs the log files and removes their texts from the
+    /// outbox. Returns the files that failed to sync, or `None` if no sync was due.
     fn forget_synced(
         &mut self,
         txn: &WriteTransaction,
@@ -475,8 +480,8 @@ impl Store {
         Ok(Some(failed))
     }
 
-    /// Forgets the oldest ends beyond the bound; ends of clusters with unfinished jobs stay,
-    /// because they say which jobs are done.
+    /// Removes the oldest finished jobs beyond the history limit. Entries of clusters with
+    /// unfinished jobs are kept, because they record which jobs are done.
     fn prune(&mut self, txn: &WriteTransaction) -> Result<(), redb::Error> {
         const PRUNED_PER_TURN: usize = 2000;
         if self.history_len <= self.history_max {
@@ -535,7 +540,7 @@ impl Store {
         Ok(())
     }
 
-    /// After a crash: each text of the outbox is put where it belongs unless it is there.
+    /// Crash recovery: writes each text in the outbox to its log file unless it is already there.
     fn finish_logs(&mut self) -> Result<(), StoreError> {
         let rows: Result<Vec<(u64, Vec<u8>)>, redb::Error> = (|| {
             let txn = self.db.begin_read()?;

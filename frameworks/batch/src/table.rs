@@ -1,34 +1,35 @@
-//! Job tables: many jobs as a few patterns and one short row per job.
+//! Job tables: a compact form of many jobs, as a few patterns and one short row per job.
 //!
-//! A pattern is a job description with marks in its texts. A row names its pattern and has one word
-//! per mark. The queue only substitutes words, so a stored job never depends on the submit language.
+//! A pattern is a job description with placeholders (marks) in its strings. A row names its pattern
+//! and has one word per placeholder. The queue only substitutes words, so a stored job never
+//! depends on the submit language.
 
 use std::borrow::Cow;
 
 use allotment_proto::allot::{JobSpec, JobTable};
 use bytes::Bytes;
 
-/// Starts a mark. Unicode reserves both characters for internal use.
+/// Starts a placeholder. Unicode reserves both delimiter characters for internal use.
 pub const MARK: char = '\u{FDD0}';
 const MARK_END: char = '\u{FDD1}';
 
-/// The most bytes of rows in one submission.
+/// The maximum total size of the rows in one submission, in bytes.
 pub const ROWS_MAX: usize = 256 * 1024 * 1024;
 /// The longest row, in bytes.
 pub const ROW_MAX: usize = 8 * 1024;
-/// The most marks in a pattern. With [`ROW_MAX`] it bounds the size of a job.
+/// The maximum number of placeholders in a pattern. With [`ROW_MAX`] it bounds the size of a job.
 pub const MARKS_MAX: usize = 512;
-/// What the name of a spool with rows starts with. Those of input files are cluster ids.
+/// The name prefix of a spool that holds rows. Spools of input files are named by cluster id.
 pub const ROWS_SPOOL: &str = "rows";
 /// The name of the spooled file that holds a table's rows.
 pub const ROWS_FILE: &str = "/rows";
 
-/// The mark for word `index` of a row.
+/// The placeholder for word `index` of a row.
 pub fn mark(index: usize) -> String {
     format!("{MARK}{index}{MARK_END}")
 }
 
-/// Replaces the marks in `text` with `words`.
+/// Replaces the placeholders in `text` with `words`.
 pub fn fill<'a>(text: &'a str, words: &[&str]) -> Cow<'a, str> {
     let mut parts = text.split(MARK);
     let head = parts.next().unwrap_or_default();
@@ -53,7 +54,7 @@ pub fn fill<'a>(text: &'a str, words: &[&str]) -> Cow<'a, str> {
     Cow::Owned(filled)
 }
 
-/// The texts of a job that may hold marks.
+/// The strings of a job that may contain placeholders.
 fn texts(spec: &mut JobSpec) -> impl Iterator<Item = &mut String> {
     let lists = [
         &mut spec.arguments,
@@ -77,7 +78,7 @@ fn texts(spec: &mut JobSpec) -> impl Iterator<Item = &mut String> {
         .chain(paths.into_iter().flatten())
 }
 
-/// Replaces the marks in a whole job description.
+/// Replaces the placeholders in a whole job description.
 pub fn fill_spec(spec: &mut JobSpec, words: &[&str]) {
     for text in texts(spec) {
         if let Cow::Owned(filled) = fill(text, words) {
@@ -86,7 +87,7 @@ pub fn fill_spec(spec: &mut JobSpec, words: &[&str]) {
     }
 }
 
-/// How many marks a description has.
+/// Counts the placeholders in a job description.
 pub fn marks(spec: &JobSpec) -> usize {
     let mut spec = spec.clone();
     texts(&mut spec).map(|t| t.matches(MARK).count()).sum()
@@ -117,13 +118,13 @@ pub struct Table {
 pub struct Row<'a> {
     /// The index of its pattern.
     pub index: usize,
-    /// Its changes to the template, with marks.
+    /// The job's changes to the template, with placeholders.
     pub pattern: &'a JobSpec,
     words: &'a str,
 }
 
 impl<'a> Row<'a> {
-    /// The values of its marks.
+    /// The values of its placeholders.
     pub fn words(&self) -> Vec<&'a str> {
         self.words.split_terminator(' ').collect()
     }
@@ -142,7 +143,7 @@ impl Table {
     /// Validates and indexes a table.
     ///
     /// # Errors
-    /// What is malformed.
+    /// A message that describes the malformed part.
     pub fn new(table: JobTable) -> Result<Self, JobTableError> {
         let rows = table.rows.unwrap_or_default();
         let text = std::str::from_utf8(&rows).ok();

@@ -1,4 +1,4 @@
-//! What users define, and what they see of it: the bodies of `/v1/functions`.
+//! Function definitions and their views: the bodies of `/v1/functions`.
 
 mod error;
 
@@ -46,7 +46,7 @@ const RESERVED: [&str; 6] = [
 pub struct Definition {
     /// The role whose quota its workers use. The server fills in the caller's team.
     pub role: Option<String>,
-    /// What runs.
+    /// The code to run.
     pub code: Code,
     /// Such as `python3.11` or `provided.al2023`. Empty for an image.
     pub runtime: String,
@@ -70,7 +70,7 @@ pub struct Definition {
     pub retry_delay_secs: u32,
     /// How long an asynchronous event may wait.
     pub event_age_max_secs: u32,
-    /// What calls it.
+    /// The triggers that call the function.
     pub triggers: Vec<Trigger>,
     /// Free text.
     pub description: String,

@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 pub(crate) const BATCH_LEN: usize = 1024 * 1024;
 /// Room for a batch, one further payload and logs.
 const FRAME_LEN_MAX: usize = 8 * 1024 * 1024;
-/// Far more than a framework that works needs to respond.
+/// A response timeout, far longer than a healthy framework needs.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 /// One message, in either direction.

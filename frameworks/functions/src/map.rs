@@ -38,7 +38,7 @@ pub struct Input<L> {
 
 /// The caller's side of a map.
 pub trait Consumer<L> {
-    /// Where the framework is now.
+    /// The framework's current URL.
     fn url(&mut self) -> impl Future<Output = anyhow::Result<String>>;
     /// Takes the next final results, in the order of the inputs. An error ends the map.
     ///
@@ -52,7 +52,7 @@ pub trait Consumer<L> {
 /// A map that is about to run.
 #[derive(Debug)]
 pub struct Map<'a> {
-    /// The caller's.
+    /// The caller's credentials.
     pub credentials: &'a Credentials,
     /// The function's name.
     pub function: &'a str,

@@ -1,4 +1,5 @@
-//! What the user of a run is allowed: the default role and Unix account, and whether to go on.
+//! Derives a run's default role and Unix account from the user's permissions, and checks that the
+//! user is admitted.
 
 use allotment_operator::ClusterClient;
 use allotment_proto::allot::access_client::AccessClient;

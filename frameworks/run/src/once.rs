@@ -19,16 +19,16 @@ use super::ports::{self, Published};
 /// The key of the task's demand.
 pub const DEMAND: &str = "task";
 
-/// How far the task is.
+/// The lifecycle stage of the task.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Stage {
-    /// No offer fitted yet.
+    /// No offer has fitted yet.
     Waiting,
     /// Launched on the agent that serves at this URL.
     Launched { agent_url: String },
-    /// Its process runs, or ran.
+    /// The task's process has started.
     Running { agent_url: String },
-    /// Nothing more will happen; the agent is known when the task got that far.
+    /// The task is terminal. The agent is known if the task was launched.
     Ended {
         agent_url: Option<String>,
         update: Box<Update>,
@@ -41,9 +41,9 @@ pub struct Once {
     scheduler: OfferScheduler,
     task: Task,
     host_user: Option<String>,
-    /// Ports of the agent that are to lead to it.
+    /// The agent ports to publish for the task.
     ports: Vec<Published>,
-    /// Where those are reached, until it was told.
+    /// Messages with the addresses of the published ports, until they are shown.
     reached: Vec<String>,
     run_time: RunTime,
     /// The agent of the latest launch.
@@ -98,7 +98,8 @@ impl Once {
         &self.ports
     }
 
-    /// Where its ports are reached, once it runs and once in all.
+    /// Takes the messages about published ports. They are returned only once, and only while the
+    /// task runs.
     pub fn reached(&mut self) -> Vec<String> {
         match self.stage {
             Stage::Running { .. } => std::mem::take(&mut self.reached),
@@ -106,7 +107,8 @@ impl Once {
         }
     }
 
-    /// Asks the task to end; after `grace` it is ended. A task that waits is never launched.
+    /// Requests a graceful stop; the task is killed after `grace`. A task that is still waiting is
+    /// never launched.
     pub fn kill(&mut self, grace: Duration) {
         self.is_killed = true;
         self.scheduler.all_demand_changed();
@@ -132,7 +134,7 @@ impl Once {
             (Stage::Launched { .. }, TaskState::TaskDropped) if !self.is_killed => {
                 self.stage = Stage::Waiting;
                 let next = format!("{}.{}", self.base_id, self.launches + 1);
-                // A dot and a number make a longer id, not a malformed one.
+                // Appending a dot and a number keeps the ID well-formed.
                 if let Ok(id) = TaskId::parse(&next) {
                     self.task.id = id;
                 }
@@ -175,7 +177,7 @@ impl Workload for Once {
     }
 
     fn place(&mut self, offers: &mut OfferSet) {
-        // Without a declared run time, the command takes its chance on an agent that leaves soon.
+        // Without a declared run time, the command may be placed on an agent that leaves soon.
         let run_time = match self.run_time {
             RunTime::Unknown => RunTime::Finite,
             declared => declared,

@@ -1,4 +1,4 @@
-//! Ports of the agent that lead to the command: as they are typed, taken from an offer, told.
+//! Published ports of `allot run`: parsing them, allocating them from an offer and reporting them.
 
 use std::cmp::Reverse;
 use std::net::{IpAddr, SocketAddr};
@@ -11,18 +11,18 @@ use allotment_proto::mesos::container_info::docker_info;
 use allotment_proto::mesos::{Parameter, network_info};
 use allotment_types::{Name, Ranges, Resources};
 
-/// A port of the command that others reach through one of the agent's.
+/// A port of the command that is published on a port of the agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Published {
-    /// `None`: any that is offered.
+    /// The agent's port, or `None` for any offered port.
     host: Option<u16>,
     port: u16,
     udp: bool,
-    /// The agent's only address that has the port; `None`: all.
+    /// The single agent address to publish on, or `None` for all addresses.
     pub address: Option<IpAddr>,
 }
 
-/// What the task needs with its ports.
+/// The task's resource requirements, including its ports.
 pub fn shape(task: &Task, wanted: &[Published]) -> Shape {
     let mut shape = Shape::new(
         task.resources
@@ -74,8 +74,8 @@ pub fn parse(text: &str) -> Result<Published, String> {
     })
 }
 
-/// `task` with ports of the offer, and where each of the command's is reached; `None` when the
-/// offer has less than the task wants.
+/// Returns `task` with ports from the offer, and a message with the address of each published port.
+/// Returns `None` if the offer is too small.
 pub fn fit(task: &Task, wanted: &[Published], offer: &Offer) -> Option<(Task, Vec<String>)> {
     if !offer.resources.contains(&task.resources) {
         return None;
@@ -91,7 +91,7 @@ pub fn fit(task: &Task, wanted: &[Published], offer: &Offer) -> Option<(Task, Ve
     }
     let free = offered.difference(&fixed);
     let mut ranges: Vec<(u64, u64)> = free.iter().collect();
-    // Narrow ones are there for who wants these very ports.
+    // Prefer wide ranges: narrow ones exist for tasks that need those specific ports.
     ranges.sort_by_key(|(first, last)| Reverse(last - first));
     let free = ranges.into_iter().flat_map(|(first, last)| first..=last);
     let mut free = free.filter_map(|port| u16::try_from(port).ok());
@@ -122,13 +122,13 @@ pub fn fit(task: &Task, wanted: &[Published], offer: &Offer) -> Option<(Task, Ve
     Some((task, told.collect()))
 }
 
-/// The ports of the agent that nothing else can stand in for.
+/// The agent ports that were requested by number.
 fn fixed(wanted: &[Published]) -> Ranges {
     let fixed = wanted.iter().filter_map(|port| port.host.map(u64::from));
     Ranges::new(fixed.map(|port| (port, port)))
 }
 
-/// Writes down which port leads where.
+/// Adds the port mappings to the container.
 fn map(container: &mut ContainerInfo, taken: &[(u16, Published)]) {
     let protocol = |port: &Published| port.udp.then(|| "udp".to_owned());
     if let Some(docker) = &mut container.docker {
@@ -159,7 +159,8 @@ fn map(container: &mut ContainerInfo, taken: &[(u16, Published)]) {
     }
 }
 
-/// What these agents lack of the ports that are wanted, and what they have; `None`: nothing.
+/// Explains why these agents cannot provide the requested ports, and which ports they offer.
+/// Returns `None` if an agent can.
 pub fn lacking<'a>(
     wanted: &[Published],
     agents: impl Iterator<Item = &'a AgentView> + Clone,
@@ -191,7 +192,7 @@ pub fn lacking<'a>(
     ))
 }
 
-/// `[8080-8080]`, or how many when it does not matter which.
+/// Formats the fixed ports, such as `[8080-8080]`, or the number of ports if any will do.
 fn numbers(fixed: &Ranges, needed: u64) -> String {
     if fixed.is_empty() {
         needed.to_string()
@@ -200,7 +201,7 @@ fn numbers(fixed: &Ranges, needed: u64) -> String {
     }
 }
 
-/// The ports among resources as the master shows them.
+/// Extracts the ports from the master's view of resources.
 fn of(view: &ResourcesView) -> Ranges {
     let ports = view.ranges.iter().filter(|range| range.name == "ports");
     ports.fold(Ranges::EMPTY, |all, range| {

@@ -19,7 +19,7 @@ pub async fn reasons(
     scheduler: &Scheduler,
     once: &Once,
 ) -> anyhow::Result<String> {
-    // The agents say more about these kinds, but nothing about pools.
+    // For these kinds the agent list gives a better explanation, unless the advice concerns pools.
     let says_more = |reason: &&WaitReason| {
         !["too-large", "no-agent", "occupied"].contains(&reason.kind.as_str())
             || message::mentions_pool(reason)
@@ -41,7 +41,7 @@ pub async fn reasons(
             return Ok(text);
         }
         let mut text = waiting::explain(asked, once.ports(), &agents);
-        // Where there is room, only the allocator knows why it goes to others.
+        // If there are free resources, only the allocator knows why they go to other frameworks.
         if let Some(framework) = scheduler.framework()
             && waiting::has_room(asked, &agents)
             && let Ok(why) = operator
@@ -63,7 +63,7 @@ pub async fn reasons(
         .unwrap_or_else(|_| anyhow::bail!("the master does not respond"))
 }
 
-/// The agent's present URL. That of a relayed agent changes with the leader.
+/// The agent's current URL. That of a relayed agent changes with the leader.
 pub async fn locate(ctx: &ClusterClient, agent: Option<&AgentId>) -> Option<String> {
     let agent_id = agent?.to_string();
     let asked = async {

@@ -1,4 +1,5 @@
-//! Why a task is still waiting, in sentences: what it asks and what the nearest agent lacks.
+//! Explains why a task is still waiting: its request, and what the closest matching agent is
+//! missing.
 
 use allotment_framework_sdk::demand::RunTime;
 use allotment_operator::view;
@@ -7,7 +8,7 @@ use allotment_types::{Name, Resources};
 
 use super::ports::{self, Published};
 
-/// One sentence about what is `asked` and the agents as the master sees them.
+/// Explains in one sentence why `asked` is not yet offered, given the master's view of the agents.
 pub(crate) fn explain(asked: &Resources, wanted: &[Published], agents: &[AgentView]) -> String {
     let asks = format!("waiting for an offer of {}", amounts(asked));
     let offered = agents.iter().filter(|agent| is_offered(agent));
@@ -111,7 +112,7 @@ pub(crate) fn outlasts(
     })
 }
 
-/// Whether some agent could run it at once.
+/// Whether any agent could run the task immediately.
 pub(crate) fn has_room(asked: &Resources, agents: &[AgentView]) -> bool {
     let mut offered = agents.iter().filter(|agent| is_offered(agent));
     offered.any(|agent| lacks(asked, agent).is_empty())
@@ -119,7 +120,7 @@ pub(crate) fn has_room(asked: &Resources, agents: &[AgentView]) -> bool {
 
 const REGISTERED: &str = "registered";
 
-/// Whether the master offers anything of this agent.
+/// Whether the master offers this agent's resources.
 fn is_offered(agent: &AgentView) -> bool {
     let rests = matches!(agent.activity(), "draining" | "drained" | "deactivated");
     let is_full = agent
@@ -133,7 +134,7 @@ struct Lack {
     name: Name,
     missing: f64,
     free: f64,
-    /// The part of what was asked that is missing.
+    /// The fraction of the request that is missing.
     part: f64,
 }
 
@@ -141,7 +142,8 @@ fn lacks(asked: &Resources, agent: &AgentView) -> Vec<Lack> {
     asked
         .scalars()
         .filter_map(|(name, amount)| {
-            // What somebody is offered, this task too, comes back unless it is taken.
+            // Offered resources count as free, including those offered to this task: they return
+            // unless accepted.
             let free = [&agent.free, &agent.offered]
                 .map(|part| view::scalar(part, name.as_str()))
                 .iter()

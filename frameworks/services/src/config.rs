@@ -1,4 +1,4 @@
-//! What can be set, with units and defaults.
+//! The settings, with units and defaults.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
@@ -15,55 +15,58 @@ use crate::core::options::SHUTDOWN_DELAY_MAX;
 /// Settings of one services process.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Config {
-    /// Where the master serves, for example `http://127.0.0.1:5050`.
+    /// The master's URL, for example `http://127.0.0.1:5050`.
     pub master: String,
     /// The address to listen on.
     pub ip: IpAddr,
     /// The port to listen on; 0 picks a free one.
     pub port: u16,
-    /// Where others reach this process, `http://host:port`; `None`: the address it listens on.
+    /// The `http://host:port` at which others reach this process. `None` means the listening
+    /// address.
     pub advertised_url: Option<String>,
     /// The framework's name; also the namespace of its state in the masters' store.
     pub name: String,
     /// The role to take offers in; apps may only name this one.
     pub role: Role,
-    /// Takes the place of `role` in an installation that starts without state, and is kept from then on.
+    /// Replaces `role` in an installation that starts without state, and is persisted from then on.
     pub role_if_new: Option<Role>,
     /// The Unix user that tasks run as when their app names none.
     pub user: String,
-    /// How long the master keeps tasks while no services process is there.
+    /// How long the master keeps tasks while no services process is connected.
     pub failover_timeout: Duration,
-    /// How long leadership stays with a process that is not heard of. Of several processes of one
-    /// name one leads; 10 s, ZooKeeper's session timeout in Marathon, outlast a change of the
+    /// How long a silent process keeps leadership among the processes with one name.
+    ///
+    /// The default of 10 s is Marathon's ZooKeeper session timeout, and outlasts a failover of the
     /// leading master.
     pub leader_lease: Duration,
-    /// By some other means there are no other processes of this name: leadership is taken at
-    /// once from whoever left it.
+    /// Other processes with this name are ruled out by other means, so leadership is taken over
+    /// immediately from the previous holder.
     pub alone: bool,
-    /// First of the ports that are given to port definitions with port 0.
+    /// The first service port that is assigned to port definitions with port 0.
     pub service_port_min: u16,
-    /// Last of them.
+    /// The last such service port.
     pub service_port_max: u16,
-    /// How long resources that fit no waiting app are refused.
+    /// How long offers that fit no waiting app are declined.
     pub decline_for: Duration,
-    /// A launch of which nothing is heard for this long is killed and tried again.
+    /// A launch without any status update for this long is killed and retried.
     pub launch_timeout: Duration,
-    /// A kill that is not confirmed is repeated this often.
+    /// The retry interval for an unconfirmed kill.
     pub kill_retry: Duration,
-    /// How often the master is asked about every task.
+    /// How often all tasks are reconciled with the master.
     pub reconcile_interval: Duration,
     /// How many deployments may run at once.
     pub deployments_max: usize,
-    /// How long before an agent's planned absence its instances are replaced elsewhere; nothing
+    /// How long before an agent's maintenance window its instances are replaced elsewhere. Nothing
     /// new is launched there from then on.
     pub leave_ahead: Duration,
     /// How long an instance keeps running after it is withdrawn from load balancers, unless its
     /// app sets another time.
     pub shutdown_delay: Duration,
-    /// Holds a file for each secret that apps may use. Every process of this name needs the same, since
-    /// any may lead; `None`: apps with secrets are refused.
+    /// The directory with one file per secret that apps may use. All processes with this name need
+    /// the same contents, since any may lead. With `None`, apps with secrets are rejected.
     pub secrets_dir: Option<PathBuf>,
-    /// What it shows others, and whom it believes; none: everything is in the clear.
+    /// This process's certificate and trusted CAs. Without any, all traffic is plaintext and
+    /// unauthenticated.
     pub credentials: Credentials,
 }
 
@@ -78,7 +81,7 @@ impl Default for Config {
             role: Role::star(),
             role_if_new: None,
             user: std::env::var("USER").unwrap_or_else(|_| "root".to_owned()),
-            // Marathon's default: a week is long enough to notice that it is missing.
+            // Marathon's default. A week is long enough to notice that the framework is down.
             failover_timeout: Duration::from_secs(7 * 24 * 3600),
             leader_lease: Duration::from_secs(10),
             alone: false,
@@ -117,28 +120,28 @@ impl From<Launch> for Config {
     }
 }
 
-/// Settings that cannot work.
+/// An invalid setting.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    /// No URL.
+    /// The master's address is not a URL.
     #[error("master {master:?} is not an http:// URL; use a URL such as http://127.0.0.1:5050")]
     Master {
-        /// What was given.
+        /// The given value.
         master: String,
     },
-    /// No URL.
+    /// The advertised address is not a URL.
     #[error(
         "advertised_url {given:?} is invalid; use the http://host:port at which others reach \
          this process"
     )]
     Advertised {
-        /// What was given.
+        /// The given value.
         given: String,
     },
-    /// The lease cannot be kept.
+    /// The leader lease is invalid.
     #[error(transparent)]
     Lease(#[from] LeaseError),
-    /// A range that holds nothing.
+    /// The service port range is empty or starts at 0.
     #[error(
         "service_port_min {min} must not exceed service_port_max {max} and must be above 0; \
          Marathon uses 10000 and 20000"
@@ -149,31 +152,31 @@ pub enum ConfigError {
         /// The last port.
         max: u16,
     },
-    /// The store needs a namespace.
+    /// The name is empty, but the store needs a namespace.
     #[error(
         "name is empty; set a name such as \"services\", which identifies the framework and its \
          state in the store"
     )]
     Name,
-    /// Longer than an hour.
+    /// The shutdown delay is longer than an hour.
     #[error("shutdown_delay is {} s; the limit is {} s", given.as_secs(), SHUTDOWN_DELAY_MAX.as_secs())]
     ShutdownDelay {
-        /// What was given.
+        /// The given value.
         given: Duration,
     },
-    /// Something would be repeated without a pause.
+    /// An interval is zero, which would cause a busy loop.
     #[error("{what} is 0 s; the minimum is 1 ms")]
     Zero {
-        /// Which setting.
+        /// The setting's name.
         what: &'static str,
     },
 }
 
 impl Config {
-    /// Checks the settings and how they relate.
+    /// Checks the settings and their relations.
     ///
     /// # Errors
-    /// [`ConfigError`] naming the first that cannot work.
+    /// A [`ConfigError`] for the first invalid setting.
     pub fn validate(&self) -> Result<(), ConfigError> {
         if !self.master.starts_with("http://") || self.master.len() <= "http://".len() {
             return Err(ConfigError::Master {

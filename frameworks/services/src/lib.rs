@@ -1,14 +1,14 @@
-//! The services framework: Marathon's REST API over long-running apps.
+//! The services framework: Marathon's REST API for long-running apps.
 //!
-//! - [`core`]: everything that is decided, pure: apps, versions, deployments, instances, offers,
-//!   backoff, health and the reasons why an app waits.
-//! - [`compose`]: Compose files as groups of apps, on the client's side.
-//! - [`Config`], [`start`], [`start_with`], [`Running`]: the process around it (HTTP, the session with the
-//!   master, the replicated store, probes, the clock).
+//! - [`core`]: all decisions, as a pure state machine: apps, versions, deployments, instances,
+//!   offers, backoff, health and the reasons why an app waits.
+//! - [`compose`]: converts Compose files to groups of apps, on the client side.
+//! - [`Config`], [`start`], [`start_with`], [`Running`]: the process around the core (HTTP, the
+//!   session with the master, the replicated store, probes, the clock).
 //!
-//! The process keeps nothing on disk: its state lives in the masters' store under the
-//! framework's name, so that another process can take over: several run, one leads, and the others
-//! pass on to it what they are asked.
+//! The process keeps nothing on disk. Its state is in the masters' store under the framework's
+//! name, so another process can take over. Several processes may run: one leads, and the others
+//! forward their requests to it.
 
 pub mod compose;
 pub mod config;

@@ -1,4 +1,4 @@
-//! What can be set, with units and defaults.
+//! The framework's settings, with units and defaults.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -8,37 +8,41 @@ use allotment_framework_sdk::runtime::Launch;
 use allotment_framework_sdk::security::Credentials;
 use allotment_framework_sdk::{LeaseError, Role};
 
-/// Where it serves unless told otherwise; Spark's own daemons use 7077 and above.
+/// The default port. Spark's own daemons use 7077 and above.
 pub const PORT: u16 = 7070;
 
 /// Settings of one process.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Config {
-    /// Where the masters serve.
+    /// The addresses of the masters.
     pub masters: Vec<String>,
     /// Where to listen; port 0 picks a free one.
     pub listen: SocketAddr,
-    /// Where others reach this process, `http://host:port`; `None`: where it listens.
+    /// The URL at which clients reach this process, as `http://host:port`. Defaults to the listen
+    /// address.
     pub advertised_url: Option<String>,
     /// The framework's name; also the namespace of its state in the masters' store.
     pub name: String,
-    /// The role of applications that name none.
+    /// The default role of applications.
     pub role: Role,
-    /// Takes the place of `role` in an installation that starts without state, and is kept from then on.
+    /// Replaces `role` in an installation that starts without state, and is persisted from then on.
     pub role_if_new: Option<Role>,
-    /// The Unix user of applications that name none.
+    /// The default Unix user of applications.
     pub user: String,
     /// Storage that drivers and all agents share: an absolute path, or a URL that Hadoop reads.
     pub shared: Option<String>,
-    /// The Spark that `allot spark conf` names: a folder, an archive or a container image.
+    /// The Spark distribution that `allot spark conf` names: a directory, an archive or a container
+    /// image.
     pub distribution: Option<String>,
-    /// How long the master keeps tasks while no process of this name is there.
+    /// How long the master keeps the tasks while no process of this framework is connected.
     pub failover_timeout: Duration,
-    /// How long leadership stays with a process that is not heard of.
+    /// How long an unresponsive process keeps the leadership.
     pub leader_lease: Duration,
-    /// There are no other processes of this name: leadership is taken at once.
+    /// Whether this is the only process of the framework, which then takes the leadership
+    /// immediately.
     pub alone: bool,
-    /// What it shows others, and whom it believes; none: everything is in the clear.
+    /// The certificate that it presents and the CAs that it trusts. Without them, all traffic is
+    /// plaintext.
     pub credentials: Credentials,
 }
 
@@ -82,31 +86,31 @@ impl From<Launch> for Config {
     }
 }
 
-/// Settings that cannot work.
+/// Invalid settings.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    /// No URL.
+    /// The advertised address is not a URL.
     #[error(
         "the advertised address {0:?} is invalid; use an http://host:port URL at which clients \
          can reach this process"
     )]
     Advertised(String),
-    /// It would mean another place on each machine.
+    /// The shared storage would be a different location on each machine.
     #[error("shared storage {0:?} is neither an absolute path nor a URL such as hdfs://name/spark")]
     Shared(String),
-    /// The lease cannot be kept.
+    /// The lease duration is unusable.
     #[error(transparent)]
     Lease(#[from] LeaseError),
-    /// The SDK refuses them.
+    /// The SDK rejects the settings.
     #[error(transparent)]
     Framework(#[from] allotment_framework_sdk::ConfigError),
 }
 
 impl Config {
-    /// Checks the settings.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// The first that cannot work.
+    /// Returns the first invalid setting.
     pub fn validate(&self) -> Result<(), ConfigError> {
         if let Some(url) = &self.advertised_url
             && url.strip_prefix("http://").is_none_or(str::is_empty)

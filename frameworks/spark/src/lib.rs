@@ -1,11 +1,11 @@
-//! The Spark framework: executors and drivers of Apache Spark as tasks.
+//! The Spark framework, which runs executors and drivers of Apache Spark as tasks.
 //!
-//! Spark's Kubernetes backend asks for *pods* over a few REST routes. They are served here, and each
-//! pod becomes a task, so Spark runs as it is shipped.
+//! Spark's Kubernetes backend requests *pods* over a few REST routes. This framework serves those
+//! routes and turns each pod into a task, so Spark runs unmodified.
 //!
-//! - [`core`]: everything that is decided, pure.
-//! - [`Config`], [`start`], [`Running`]: the process around it. It keeps nothing on disk: its state
-//!   lives in the masters' store, and of several processes of one name one leads.
+//! - [`core`]: all decisions, as a pure state machine.
+//! - [`Config`], [`start`], [`Running`]: the process around it. It stores nothing on disk: its
+//!   state is in the masters' store, and one of several processes with the same name is the leader.
 
 pub mod core;
 

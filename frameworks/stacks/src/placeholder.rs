@@ -196,7 +196,7 @@ impl Values {
         })
     }
 
-    /// The same for a definition.
+    /// Renders a definition for people: with the known facts, and without secrets.
     pub fn show_all(&self, spec: &Value) -> Value {
         map_texts(spec, &|text| self.show(text))
     }

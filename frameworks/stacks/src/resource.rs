@@ -47,7 +47,7 @@ impl fmt::Display for Kind {
 /// What identifies a resource in the cluster.
 pub type Key = (Kind, String);
 
-/// One thing that a stack creates.
+/// One resource that a stack creates.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Resource {
     /// Its name in the template.
@@ -88,14 +88,14 @@ pub struct Team {
 pub struct Quota {
     /// By resource; memory and disk in MiB.
     pub limit: BTreeMap<String, f64>,
-    /// Likewise.
+    /// The guarantee, in the same units.
     pub guarantee: BTreeMap<String, f64>,
     /// Its fair-share weight.
     pub weight: f64,
 }
 
 impl Default for Quota {
-    /// That of a role for which nothing is set.
+    /// The quota of a role for which nothing is set.
     fn default() -> Self {
         Self {
             limit: BTreeMap::new(),

@@ -1,16 +1,16 @@
-//! What registries say beside the images themselves.
+//! Parses registry responses other than images: challenges, tokens and tag lists.
 
 use std::time::Duration;
 
 use http::{HeaderMap, header};
 use serde::Deserialize;
 
-/// How a registry wants to know who we are.
+/// A registry's authentication challenge.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Challenge {
-    /// By user and password.
+    /// Basic authentication with user and password.
     Basic,
-    /// By a token from this server.
+    /// A bearer token from this token server.
     Bearer {
         realm: String,
         service: Option<String>,
@@ -19,7 +19,7 @@ pub(super) enum Challenge {
 }
 
 impl Challenge {
-    /// The one that we can answer best.
+    /// The preferred supported challenge in a response.
     pub(super) fn of(headers: &HeaderMap) -> Option<Self> {
         let said = headers.get_all(header::WWW_AUTHENTICATE).iter();
         let mut found: Vec<Self> = said
@@ -49,7 +49,7 @@ impl Challenge {
     }
 }
 
-/// The value of `name` in `a="1",b=2`; a comma may stand between quotes.
+/// The value of `name` in `a="1",b=2`. A quoted value may contain commas.
 fn parameter(text: &str, name: &str) -> Option<String> {
     let mut rest = text.trim_start_matches([' ', ',']);
     while let Some((key, value)) = rest.split_once('=') {
@@ -65,7 +65,7 @@ fn parameter(text: &str, name: &str) -> Option<String> {
     None
 }
 
-/// What a token server gives.
+/// A token server's response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Token {
     pub(super) value: String,
@@ -82,8 +82,10 @@ pub(super) enum TokenResponseError {
 }
 
 impl Token {
+    /// Parses a token response.
+    ///
     /// # Errors
-    /// It is no answer of a token server.
+    /// The text contains no token.
     pub(super) fn read(text: &[u8]) -> Result<Self, TokenResponseError> {
         #[derive(Deserialize)]
         struct Given {
@@ -100,13 +102,13 @@ impl Token {
     }
 }
 
-/// How long to wait, when it says so in seconds. (A date is as good as nothing: clocks differ.)
+/// The `Retry-After` delay, if it is given in seconds. A date is ignored, because clocks differ.
 pub(super) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let value = headers.get(header::RETRY_AFTER)?.to_str().ok()?;
     value.trim().parse().ok().map(Duration::from_secs)
 }
 
-/// The tags in an answer to `tags/list`.
+/// The tags in a response to `tags/list`.
 pub(super) fn tags_in(text: &[u8]) -> Vec<String> {
     #[derive(Deserialize)]
     struct List {
@@ -116,7 +118,7 @@ pub(super) fn tags_in(text: &[u8]) -> Vec<String> {
     list.and_then(|list| list.tags).unwrap_or_default()
 }
 
-/// Fields as a query or form.
+/// Encodes fields as a query string or form.
 pub(super) fn form(fields: &[(&str, &str)]) -> String {
     let mut form = url::form_urlencoded::Serializer::new(String::new());
     form.extend_pairs(fields).finish()
@@ -144,7 +146,7 @@ mod tests {
         };
         assert_eq!(of(&["Basic realm=\"r\"", said]), Some(bearer));
         assert_eq!(of(&["basic"]), Some(Challenge::Basic));
-        // Neither service nor scope: some leave them out.
+        // Some registries omit the service and the scope.
         assert!(matches!(
             of(&["bearer realm=\"x\""]),
             Some(Challenge::Bearer { service: None, .. })

@@ -1,4 +1,4 @@
-//! Options that a container runs as well without. They cause a warning instead of a failure.
+//! Options that a container can run without. They cause a warning instead of a failure.
 
 /// Why an option is ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -5,13 +5,13 @@ use super::{RunOptionError, RunOptions, flag, is_word, size};
 /// The value of `volume`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Volume {
-    /// Where its files are.
+    /// The location of the volume's files.
     pub source: VolumeSource,
     /// The mount point, an absolute path.
     pub path: String,
-    /// It is mounted read-only.
+    /// The volume is mounted read-only.
     pub read_only: bool,
-    /// If it is empty, it receives the image's files at `path`.
+    /// An empty volume is filled with the image's files at `path`.
     pub populate: bool,
 }
 
@@ -84,7 +84,7 @@ fn volume_source(source: &str) -> Result<VolumeSource, RunOptionError> {
 }
 
 impl RunOptions {
-    /// `type=bind,src=/a,dst=/b,readonly`.
+    /// Parses `type=bind,src=/a,dst=/b,readonly`.
     pub(super) fn read_mount(&mut self, value: &str) -> Result<(), RunOptionError> {
         let (mut kind, mut source, mut path) = ("volume", "", "");
         let mut options = Vec::new();
@@ -124,7 +124,7 @@ impl RunOptions {
     }
 }
 
-/// `/run:size=64m,noexec`.
+/// Parses `/run:size=64m,noexec`.
 pub(super) fn tmpfs(value: &str) -> Result<(String, String), RunOptionError> {
     const FLAGS: [&str; 12] = [
         "", "ro", "rw", "exec", "noexec", "nosuid", "nodev", "noatime", "relatime", "noswap",
@@ -153,7 +153,8 @@ pub(super) fn tmpfs(value: &str) -> Result<(String, String), RunOptionError> {
     }
 }
 
-/// An absolute path without `.`, `..` and repeated slashes. As in Docker, links play no part in it.
+/// Normalizes an absolute path by removing `.`, `..` and repeated slashes. As in Docker, links are
+/// not resolved.
 ///
 /// # Errors
 /// The path is relative.

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 pub struct Publish {
     /// `None`: all addresses.
     pub host_ip: Option<IpAddr>,
-    /// `None`: whichever the mapping has.
+    /// `None` matches any host port.
     pub host_port: Option<u16>,
     container_port: u16,
     is_udp: bool,

@@ -1,5 +1,5 @@
-//! What registries do on bad days, from one that is scripted: limits, broken transfers, tokens,
-//! mirrors. As root where a layer is unpacked.
+//! Registry faults, from a scripted registry: rate limits, broken transfers, tokens and mirrors.
+//! Tests that unpack a layer need root.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -19,7 +19,7 @@ use ring::digest::{SHA256, digest};
 
 use crate::require_root;
 
-/// What was asked: address, who asked, and from which byte.
+/// The received requests: URL, authorization and byte range.
 type Heard = Arc<Mutex<Vec<(String, Option<String>, Option<String>)>>>;
 type Reply = Box<dyn Fn(&str, Option<&str>) -> Option<Response<Body>> + Send + Sync>;
 
@@ -47,7 +47,7 @@ fn status(code: u16, headers: &[(&str, &str)]) -> Response<Body> {
     response.body(full("")).unwrap()
 }
 
-/// An image of one file, as its registry has it.
+/// An image with one file, as its registry stores it.
 struct Made {
     manifest: String,
     config: String,
@@ -57,7 +57,7 @@ struct Made {
 impl Made {
     fn new() -> Self {
         let mut tar = tar::Builder::new(Vec::new());
-        // As `git archive` begins; every pull here must skip it.
+        // Start with a global header, as `git archive` does. Every pull here must skip it.
         let mut global = tar::Header::new_ustar();
         global.set_entry_type(tar::EntryType::XGlobalHeader);
         global.set_size(13);
@@ -87,7 +87,7 @@ impl Made {
         }
     }
 
-    /// The answer of a registry that works.
+    /// The response of a healthy registry.
     fn answer(&self, url: &str, range: Option<&str>) -> Response<Body> {
         let from: usize = range.map_or(0, |range| range[6..range.len() - 1].parse().unwrap());
         let text = if url.contains("/manifests/") {
@@ -104,7 +104,7 @@ impl Made {
     }
 }
 
-/// A web in which `special` may answer before the registry does.
+/// An HTTP client for which `special` can override the registry's responses.
 fn web(heard: &Heard, special: Reply) -> Web {
     let (heard, made, special) = (Arc::clone(heard), Arc::new(Made::new()), Arc::new(special));
     Web::new(move |request: Request<Full<Bytes>>| {
@@ -217,7 +217,7 @@ async fn a_token_is_bought_once_and_shown_to_the_registry_alone() {
         }
         _ if url.starts_with("https://far.example/") => None,
         None => Some(status(401, &[("www-authenticate", challenge)])),
-        // Layers lie elsewhere, as with most large registries.
+        // Layers are served from another host, as with most large registries.
         Some(_) if url.contains("/blobs/") => {
             let there = url.replace("reg.example", "far.example");
             Some(status(307, &[("location", &there)]))
@@ -340,7 +340,7 @@ async fn a_cached_private_image_needs_credentials_that_its_registry_accepts() {
         &heard,
         Box::new(|url, who| {
             if url.contains("copycat.example") {
-                // It knows the digests, but has no blob.
+                // This registry knows the digests, but has no blob.
                 return url.contains("/blobs/").then(|| status(404, &[]));
             }
             // `a:secret` and `c:secret`.

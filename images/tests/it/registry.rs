@@ -1,6 +1,5 @@
-//! Images from a real registry, made by other tools: Debian's docker-registry, umoci, buildah and
-//! skopeo.
-//! As root, because layers are unpacked on mounts.
+//! Images from a real registry, built by other tools: Debian's docker-registry, umoci, buildah and
+//! skopeo. Needs root, because layers are unpacked on mounts.
 
 use std::fs;
 use std::net::{TcpListener, TcpStream};
@@ -21,7 +20,7 @@ use hyper_util::rt::TokioExecutor;
 
 use crate::require_root;
 
-/// A registry on this machine, which ends with its test.
+/// A local registry process, killed on drop.
 struct Registry {
     child: Child,
     folder: tempfile::TempDir,
@@ -46,7 +45,7 @@ fn run(program: &str, arguments: &[&str], folder: &Path) {
 }
 
 impl Registry {
-    /// `more` of its configuration, such as who may ask.
+    /// Starts a registry. `more` is additional configuration, such as authentication.
     fn start(more: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let port = TcpListener::bind("127.0.0.1:0")
@@ -89,7 +88,7 @@ impl Registry {
         format!("127.0.0.1:{}/{name}", self.port).parse().unwrap()
     }
 
-    /// Puts what umoci made onto the registry.
+    /// Pushes an image that umoci built to the registry.
     fn push(&self, tag: &str, name: &str, more: &[&str]) {
         let to = format!("docker://127.0.0.1:{}/{name}", self.port);
         let from = format!("oci:L:{tag}");
@@ -97,7 +96,7 @@ impl Registry {
         run("skopeo", &arguments, self.path());
     }
 
-    /// An image of two layers: the second changes, deletes and hides what the first has.
+    /// Builds an image of two layers. The second changes, deletes and hides files of the first.
     fn make(&self) {
         let (lower, upper) = (self.path().join("lower"), self.path().join("upper"));
         for folder in ["usr/bin", "opt/old", "etc"] {
@@ -122,7 +121,7 @@ impl Registry {
             &["insert", "--image", "L:app", "lower", "/"],
             self.path(),
         );
-        // Not over `bin` itself, which is a link below: into it.
+        // Insert into `bin` instead of replacing it, because it is a link in the lower layer.
         run(
             "umoci",
             &["insert", "--image", "L:app", "upper/bin/more", "/bin/more"],
@@ -186,7 +185,7 @@ fn images(folder: &Path, registries: Registries) -> Images {
     )
 }
 
-/// What a task finds at `path` of an image.
+/// The output of a command that inspects an image's mounted layers.
 fn seen(images: &Images, layers: &[String], command: &str) -> String {
     let options = format!("lowerdir={}", layers.join(":"));
     let script = format!("mount -t overlay overlay -o {options} /mnt && cd /mnt && {command}");
@@ -227,7 +226,7 @@ async fn an_image_is_here_as_its_makers_meant_it() {
         ("b", "SIGQUIT")
     );
 
-    // Once it is here nobody is asked, and a second name costs no layer.
+    // A cached image needs no request, and a second name adds no layer.
     drop(registry.name("x"));
     let bytes = images.store().used_bytes();
     registry.push("app", "other/app:2", &["--format", "v2s2"]);
@@ -247,7 +246,7 @@ async fn an_image_is_here_as_its_makers_meant_it() {
     assert_eq!(again.id, image.id);
 }
 
-/// An image for two platforms at the registry `$0`, and another one packed with zstd.
+/// Pushes a two-platform image and a zstd-compressed image to the registry `$0`.
 const BUILT: &str = r#"set -e
 buildah="buildah --root $PWD/storage --runroot $PWD/run --storage-driver vfs"
 open=--tls-verify=false
@@ -313,7 +312,7 @@ async fn what_cannot_be_had_is_told_with_the_way_on() {
     let digest = format!("team/app@sha256:{}", "ab".repeat(32));
     assert!(matches!(fails(&digest).await, PullError::Unknown { .. }));
 
-    // Nothing of an image for another machine comes.
+    // Nothing of an image for another platform is downloaded.
     run(
         "umoci",
         &["config", "--image", "L:app", "--architecture", "arm64"],

@@ -46,7 +46,7 @@ fn cluster() -> Drf {
     module
 }
 
-/// A whole round, however many calls it takes.
+/// Runs a complete round, however many calls it takes.
 fn cycle(module: &mut Drf) -> Vec<Allocation> {
     let mut offers = Vec::new();
     loop {
@@ -58,8 +58,8 @@ fn cycle(module: &mut Drf) -> Vec<Allocation> {
     }
 }
 
-/// Gives offers back without leaving a filter, or ends the tasks that used all of them: then the
-/// module knows of which size the frameworks' tasks are.
+/// Returns offers without a filter, or ends the tasks that used them. Ending tasks lets the module
+/// infer each framework's task size.
 fn free(module: &mut Drf, offers: &[Allocation], how: Recovery) {
     for offer in offers {
         let grant = Grant {
@@ -114,7 +114,7 @@ fn cycles(criterion: &mut Criterion) {
     });
 }
 
-/// Every framework declines every agent once, on machines that are in use by a third.
+/// Every framework declines every agent once. One third of each agent is in use.
 fn declines(criterion: &mut Criterion) {
     let declined = Recovery::Declined {
         refuse_for: Duration::from_secs(31_536_000),

@@ -1,4 +1,4 @@
-//! Modules made of another one: a policy of one's own in a few lines.
+//! Wrapper modules: implement a custom policy in a few lines by delegating to another module.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -11,20 +11,22 @@ use crate::{
     Unavailability, UnderWay, Unoffered,
 };
 
-/// Declares [`Around`], whose methods are those of [`Allocator`] and ask the inner module, and
-/// makes an allocator of whatever implements it. `tell` changes the module, `ask` does not.
+/// Declares [`Around`], whose methods mirror [`Allocator`] and delegate to the inner module, and
+/// makes every implementor an allocator. `tell` marks `&mut self` methods and `ask` marks `&self`
+/// methods.
 macro_rules! around {
     ($($kind:ident $name:ident($($arg:ident: $type:ty),*) $(-> $out:ty)?;)*) => {
-        /// A module around another one, which decides whatever this one leaves to it.
+        /// A module that wraps another one and delegates to it by default.
         ///
-        /// Every method of [`Allocator`] is here, too, and passes the question on; a module says
-        /// which one is inside and writes only those methods where it knows better. Code that
-        /// uses such a module imports [`Allocator`] alone, since both traits have the methods.
+        /// This trait has every method of [`Allocator`], each forwarding to the inner module. An
+        /// implementor provides the inner module and overrides only the methods it wants to change.
+        /// Code that uses such a module should import only [`Allocator`], because both traits have
+        /// the same methods.
         ///
         /// ```
         /// # use allotment_allocator::{Allocator, Around, Drf, FrameworkSpec};
         /// # use allotment_types::FrameworkId;
-        /// /// Takes frameworks for what they are able to do, but for GPUs.
+        /// /// Ignores the GPU capability of every framework.
         /// #[derive(Debug, Default)]
         /// struct NoGpus(Drf);
         ///
@@ -46,10 +48,10 @@ macro_rules! around {
         /// let module: Box<dyn Allocator> = Box::new(NoGpus::default());
         /// ```
         pub trait Around: fmt::Debug + Send {
-            /// The module inside.
+            /// The wrapped module.
             fn inner(&self) -> &dyn Allocator;
 
-            /// The same, to be told something.
+            /// The wrapped module, mutably.
             fn inner_mut(&mut self) -> &mut dyn Allocator;
 
             $(around!(@passed_on $kind $name($($arg: $type),*) $(-> $out)?);)*

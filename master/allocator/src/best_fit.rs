@@ -1,8 +1,8 @@
-//! A module that packs: demands first, the oldest first, each onto the agent where it leaves
-//! least; then whoever was served least recently.
+//! A bin-packing module. It serves demands first, oldest first, each on the agent where it leaves
+//! the least free. Then it serves the least recently served client.
 //!
-//! Shares do not count. Guarantees, limits, reservations, filters and constraints hold as
-//! `docs/design/allocation.md` says. Nobody starves: a demand only grows older, and a framework
+//! Shares are ignored. Guarantees, limits, reservations, filters and constraints apply as described
+//! in `docs/design/allocation.md`. No client starves: a demand only gets older, and a framework
 //! without one moves to the front as others are served.
 
 use std::cmp::Ordering;
@@ -13,10 +13,10 @@ use crate::engine::{Books, Engine, Flow, Phase, Policy, SizeInfo, Slot};
 /// The module `best-fit`.
 pub type BestFit = Engine<Fit>;
 
-/// Who asked first, and who was served least recently.
+/// The policy that orders clients by oldest demand, then by least recently served.
 #[derive(Debug, Default)]
 pub struct Fit {
-    /// The clients that take offers, as of a grant of a call.
+    /// The clients that accept offers, in order, valid for the call and grant count in `as_of`.
     line: Vec<Slot>,
     as_of: Option<(u64, u64)>,
 }
@@ -65,7 +65,7 @@ impl Policy for Fit {
 }
 
 impl Fit {
-    /// After a grant only the one that was granted changes its place: it is last.
+    /// Updates the cached order. After a single grant only its recipient moves, to the end.
     fn bring_up_to_date(&mut self, books: &Books) {
         let now = (books.call(), books.n_grants());
         if self.as_of == Some(now) {
@@ -92,13 +92,13 @@ impl Fit {
     }
 }
 
-/// The oldest demand comes first, then who was served least recently.
+/// The sort key: oldest demand first, then least recently served.
 fn age(books: &Books, client: Slot) -> (u64, u64) {
     let asked = books.demand_number(client);
     (asked.unwrap_or(u64::MAX), books.served(client))
 }
 
-/// The one that was served least recently comes first.
+/// Orders the least recently served client first.
 fn before(books: &Books, left: Slot, right: Slot) -> Ordering {
     let key = |client| (books.served(client), books.names(client));
     key(left).cmp(&key(right))

@@ -1,32 +1,33 @@
-//! How the shipped modules are configured.
+//! The configuration of the built-in modules.
 
 use std::time::Duration;
 
 use crate::Common;
 
-/// The settings of the shipped modules (`docs/design/allocation.md` says what they do).
+/// The settings of the built-in modules, described in `docs/design/allocation.md`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Settings {
-    /// What every module shares.
+    /// The settings common to all modules.
     pub common: Common,
-    /// In which order agents are offered.
+    /// The order in which agents are offered.
     pub placement: Placement,
-    /// For whatever is random: the same seed and facts give the same offers on every machine.
+    /// The seed for all random choices. The same seed and inputs give the same offers on every
+    /// machine.
     pub seed: u64,
-    /// From this many fruitless returns in a row on, a client steps aside.
+    /// The number of consecutive unused offers after which a client is deprioritized.
     pub decline_patience: u32,
-    /// For how long it steps aside.
+    /// How long a client stays deprioritized.
     pub aside_for: Duration,
-    /// How many accumulations a role may have at once, where that is fewer than `kept_percent`
-    /// allows; 0: none.
+    /// The maximum number of accumulations per role, if lower than `kept_percent` allows. 0
+    /// disables them.
     pub holes_per_role: u32,
-    /// The most of the cluster that accumulations may be promised, of every resource, in percent.
+    /// The maximum percentage of each cluster resource that may be set aside for accumulations.
     pub kept_percent: u32,
-    /// The looks of one call of `allocate`, after which it begins nothing more: a look is one client
-    /// considered on one agent.
+    /// The evaluation budget of one `allocate` call, after which it starts no more work. One
+    /// evaluation considers one client on one agent.
     pub round_looks: u64,
-    /// For how long an accumulation is kept when nothing comes free there, and for how long its
-    /// client then has no new one.
+    /// How long an accumulation lasts if nothing is freed on its agent, and how long its client
+    /// must then wait for a new one.
     pub hole_timeout: Duration,
 }
 
@@ -36,35 +37,36 @@ impl Default for Settings {
             common: Common::default(),
             placement: Placement::default(),
             seed: 0,
-            // Once is chance, twice a coincidence; the third time the framework means it.
+            // One or two declines may be chance; three indicate that the framework does not want
+            // the offer.
             decline_patience: 3,
-            // Long enough for the others to be offered everything once, short enough that a
-            // framework whose work comes back is not forgotten.
+            // Long enough for the other frameworks to be offered everything once, and short enough
+            // not to neglect a framework that has work again.
             aside_for: Duration::from_secs(60),
             holes_per_role: u32::MAX,
-            // With 6 % a tenant with tasks of half a machine is 34 points off its share after ten
-            // minutes; with 20 % none, and 97 % stay in use.
+            // At 6 %, a tenant whose tasks need half a machine is 34 points below its share after
+            // ten minutes. At 20 % it reaches its share, and utilization stays at 97 %.
             kept_percent: 20,
-            // Offering all of 50,000 agents anew takes about three looks an agent. A million in
-            // vain took a tenth of a second; half of that is not long to wait for a framework's
-            // call.
+            // Offering all of 50,000 agents again takes about three evaluations per agent. A
+            // million unsuccessful evaluations took 0.1 s; half of that is an acceptable delay for
+            // a framework's call.
             round_looks: 500_000,
-            // As long as tasks that large jobs wait for usually take.
+            // The typical duration of the tasks that large jobs wait for.
             hole_timeout: Duration::from_secs(600),
         }
     }
 }
 
-/// In which order agents are offered.
+/// The order in which agents are offered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Placement {
-    /// In turns, by registration: no agent is preferred for being old.
+    /// Round-robin in registration order, so that older agents are not preferred.
     #[default]
     Rotate,
     /// The least used agents first: the load is spread.
     Spread,
-    /// The most used agents first: small tasks do not shred the big agents.
+    /// The most used agents first, so that small tasks do not fragment large agents.
     Pack,
-    /// By chance, from the seed.
+    /// Random order, derived from the seed.
     Random,
 }

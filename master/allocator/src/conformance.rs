@@ -1,24 +1,24 @@
-//! What every allocation module must keep to, as a suite that any module's own tests can run.
+//! The invariants of every allocation module, as a suite that any module's own tests can run.
 //!
 //! ```no_run
 //! # use allotment_allocator::{Allocator, Drf, conformance};
 //! conformance::check(|| Box::new(Drf::default()) as Box<dyn Allocator>);
 //! ```
 //!
-//! Seeded histories are played to the module while the suite keeps books of its own; after each
-//! fact and each round the laws are held against them. A violation is reported with its seed
-//! and the shortest history that still shows it.
+//! The suite replays seeded histories against the module and maintains its own model of the state.
+//! It checks the invariants against that model after each input and each round. A violation is
+//! reported with its seed and the shortest history that reproduces it.
 //!
-//! - [`history`]: what happens, as steps that are drawn from a seed.
-//! - [`world`]: turns steps into facts, and keeps the books.
-//! - `books`, `laws`: what must hold of the answers.
-//! - `patience`: nobody starves.
-//! - [`shrink`]: the shortest history.
+//! - [`history`]: generates steps from a seed.
+//! - [`world`]: turns steps into module inputs and updates the model.
+//! - `books`, `laws`: the model, and the invariants of the module's responses.
+//! - `patience`: checks that no framework starves.
+//! - [`shrink`]: minimizes a failing history.
 //!
-//! A call may end before its round does ([`Round::unfinished`](crate::Round)): facts come in between,
-//! and the laws about the end of a round wait for it.
+//! A call may return before its round is complete ([`Round::unfinished`](crate::Round)). Inputs may
+//! arrive in between, and end-of-round invariants are checked only once the round completes.
 //!
-//! Not here: in which order a module prefers whom; that is what modules differ in.
+//! The order in which a module serves frameworks is not checked, because modules differ in it.
 
 mod books;
 pub mod history;
@@ -35,19 +35,19 @@ use self::history::Step;
 use self::world::World;
 use crate::Allocator;
 
-/// How long to look.
+/// The number and length of the histories to test.
 #[derive(Debug, Clone, Copy)]
 pub struct Effort {
-    /// The seed of the first history; each following one has the next.
+    /// The seed of the first history. Later histories use consecutive seeds.
     pub seed: u64,
-    /// How many histories.
+    /// The number of histories.
     pub histories: u64,
-    /// How many steps each has.
+    /// The number of steps per history.
     pub steps: usize,
 }
 
 impl Default for Effort {
-    /// Some seconds without optimisation.
+    /// Takes a few seconds in an unoptimized build.
     fn default() -> Self {
         Self {
             seed: 1,
@@ -57,14 +57,14 @@ impl Default for Effort {
     }
 }
 
-/// A law that was broken, and the history that shows it.
+/// A violated invariant and the history that reproduces it.
 #[derive(Debug, Clone)]
 pub struct Violation {
     /// The seed of the history.
     pub seed: u64,
     /// The shortest history that was found.
     pub history: Vec<Step>,
-    /// What was broken, with numbers.
+    /// A description of the violation, with the values involved.
     pub law: String,
 }
 
@@ -78,17 +78,17 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Plays histories to the module and panics when it breaks a law.
+/// Replays histories against the module and panics if it violates an invariant.
 ///
 /// # Panics
-/// With the [`Violation`], when there is one.
+/// With the [`Violation`], if one is found.
 pub fn check(make: impl Fn() -> Box<dyn Allocator>) {
     if let Some(violation) = find_violation(&make, Effort::default()) {
         panic!("{violation}");
     }
 }
 
-/// The first law that the module is seen to break.
+/// Returns the first violation found, if any.
 pub fn find_violation(make: impl Fn() -> Box<dyn Allocator>, effort: Effort) -> Option<Violation> {
     for seed in effort.seed..effort.seed.saturating_add(effort.histories) {
         let steps = Step::history(seed, effort.steps);
@@ -106,7 +106,7 @@ pub fn find_violation(make: impl Fn() -> Box<dyn Allocator>, effort: Effort) -> 
     })
 }
 
-/// Plays the steps to two modules at once, which must decide alike.
+/// Replays the steps against two instances of the module, which must make identical decisions.
 fn play(make: &impl Fn() -> Box<dyn Allocator>, steps: &[Step]) -> Result<(), String> {
     let (mut module, mut twin) = (make(), make());
     let mut world = World::default();
@@ -126,7 +126,7 @@ fn play(make: &impl Fn() -> Box<dyn Allocator>, steps: &[Step]) -> Result<(), St
     world.wind_up(&mut *module)
 }
 
-/// What is wrong, a panic included.
+/// Runs `play` and returns its error or panic message, if any.
 pub fn calmly(play: impl FnOnce() -> Result<(), String>) -> Option<String> {
     match catch_unwind(AssertUnwindSafe(play)) {
         Ok(result) => result.err(),

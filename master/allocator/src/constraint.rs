@@ -1,19 +1,19 @@
-//! Offer constraints: which agents a framework wants offers of (Mesos 1.11:
+//! Offer constraints, which select the agents that a framework is offered (Mesos 1.11:
 //! `allocator.proto`, `OfferConstraints`).
 //!
-//! Groups are alternatives; the constraints of a group must all hold. An attribute that is no
-//! text meets every constraint but `exists` and `not_exists`, which look at the name alone.
+//! An agent must satisfy all constraints of at least one group. A non-text attribute satisfies
+//! every constraint except `exists` and `not_exists`, which check only the name.
 
 use std::fmt;
 
 use allotment_types::{Attribute, AttributeValue, FaultDomain};
 use regex::{Regex, RegexBuilder};
 
-/// The most bytes a compiled expression may take: enough for patterns people write by hand, and
-/// small enough that a thousand of them are no load.
+/// The maximum size of a compiled expression: enough for hand-written patterns, and small enough
+/// that a thousand of them are cheap.
 const REGEX_BYTES_MAX: usize = 64 * 1024;
 
-/// Any of these groups; none at all excludes every agent.
+/// Alternative groups of constraints. With no groups, every agent is excluded.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Constraints {
     /// The alternatives.
@@ -23,44 +23,44 @@ pub struct Constraints {
 /// One condition on an agent.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Constraint {
-    /// What to look at.
+    /// The agent property to test.
     pub selector: Selector,
-    /// What must hold of it.
+    /// The condition on that property.
     pub predicate: Predicate,
 }
 
-/// What a constraint looks at.
+/// The agent property that a constraint tests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Selector {
-    /// The attributes of this name; any of them may meet the condition, for the negative ones all
-    /// must.
+    /// The attributes with this name. Any one of them may satisfy a positive predicate; all must
+    /// satisfy a negative one.
     Attribute(String),
     /// The host name.
     Hostname,
-    /// The region; absent when the agent names none.
+    /// The region; absent if the agent has no fault domain.
     Region,
-    /// The zone; absent when the agent names none.
+    /// The zone; absent if the agent has no fault domain.
     Zone,
 }
 
-/// What must hold.
+/// A condition on the selected value.
 #[derive(Debug, Clone)]
 pub enum Predicate {
-    /// It is there.
+    /// The value is present.
     Exists,
-    /// It is not there.
+    /// The value is absent.
     NotExists,
-    /// It is there and this text (or no text).
+    /// The value is present and equals this text (or is not text).
     Equals(String),
-    /// It is absent, or another text (or no text).
+    /// The value is absent or differs from this text (or is not text).
     NotEquals(String),
-    /// It is there and the whole of it matches (or is no text).
+    /// The value is present and matches in full (or is not text).
     Matches(Regex),
-    /// It is absent, or the whole of it does not match (or is no text).
+    /// The value is absent or does not match in full (or is not text).
     NotMatches(Regex),
 }
 
-/// Why a pattern was refused.
+/// The reason why a pattern was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid pattern {pattern:?}: {reason}")]
 pub struct PatternError {
@@ -77,7 +77,7 @@ pub fn pattern(pattern: &str) -> Result<Regex, PatternError> {
         pattern: pattern.chars().take(80).collect(),
         reason,
     };
-    // On its own first: `a)(b` must not become valid by what is put around it.
+    // Compile it alone first: the surrounding group must not make `a)(b` valid.
     Regex::new(pattern).map_err(|e| refuse(e.to_string()))?;
     RegexBuilder::new(&format!("^(?:{pattern})$"))
         .size_limit(REGEX_BYTES_MAX)
@@ -85,26 +85,26 @@ pub fn pattern(pattern: &str) -> Result<Regex, PatternError> {
         .map_err(|e| refuse(e.to_string()))
 }
 
-/// What constraints look at of an agent.
+/// The properties of an agent that constraints can test.
 #[derive(Debug, Clone, Copy)]
 pub struct Described<'a> {
     /// Its host name.
     pub hostname: &'a str,
     /// Its attributes.
     pub attributes: &'a [Attribute],
-    /// Where it stands.
+    /// Its fault domain.
     pub domain: Option<&'a FaultDomain>,
 }
 
 impl Constraints {
-    /// Whether the agent is wanted.
+    /// Whether the agent satisfies the constraints.
     pub fn wants(&self, agent: Described<'_>) -> bool {
         let mut groups = self.groups.iter();
         groups.any(|group| group.iter().all(|constraint| constraint.holds(agent)))
     }
 
-    /// The first constraint that fails, of the group that gets farthest; `None` when the agent is
-    /// wanted.
+    /// The first failing constraint of the group that gets farthest. `None` if the agent satisfies
+    /// the constraints.
     pub fn failing(&self, agent: Described<'_>) -> Option<String> {
         let mut farthest: Option<(usize, &Constraint)> = None;
         for group in &self.groups {
@@ -121,7 +121,7 @@ impl Constraints {
 }
 
 impl Constraint {
-    /// Whether the agent meets it.
+    /// Whether the agent satisfies this constraint.
     pub fn holds(&self, agent: Described<'_>) -> bool {
         let found: Vec<Option<&str>> = match &self.selector {
             Selector::Hostname => vec![Some(agent.hostname)],
@@ -147,7 +147,7 @@ impl Constraint {
                 })
                 .collect(),
         };
-        // `None` in the list is a value that is no text, of which Mesos says it always matches.
+        // `None` in the list is a non-text value, which always matches in Mesos.
         let text = |test: &dyn Fn(&str) -> bool, value: Option<&str>| value.is_none_or(test);
         match &self.predicate {
             Predicate::Exists => !found.is_empty(),

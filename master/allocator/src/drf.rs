@@ -9,7 +9,7 @@ use crate::engine::{Books, Engine, Flow, Phase, Policy, Slot, View};
 /// The default module.
 pub type Drf = Engine<Shares>;
 
-/// The lowest share first.
+/// The policy that serves the lowest dominant share first.
 #[derive(Debug, Default)]
 pub struct Shares;
 

@@ -6,179 +6,181 @@ use allotment_types::{AgentId, Fixed, FrameworkId, Name, Resources, Role, Timest
 
 use crate::{Amounts, Grant, Hole, Quota, Share, Unavailability};
 
-/// The reason why a framework was offered nothing: of several roles that of the one which got
-/// farthest.
+/// The reason why a framework was offered nothing. With several roles, it is the reason of the role
+/// that passed the most checks.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Unoffered {
     /// The framework is not connected.
     Inactive,
-    /// It asked for no offers in this role.
+    /// The framework suppressed offers in this role.
     Suppressed {
-        /// Which role.
+        /// The role.
         role: Role,
     },
-    /// Everything it said it would use in this role was offered.
+    /// The framework's whole demand in this role has been offered.
     DemandMet {
-        /// Which role.
+        /// The role.
         role: Role,
     },
     /// No agent is registered.
     NoAgents,
-    /// Nothing is offered to anybody until enough agents are back.
+    /// Allocation is paused until enough agents have re-registered.
     Paused,
     /// The agent is disconnected, deactivated or drained.
     AgentInactive {
-        /// Which agent.
+        /// The agent.
         agent: AgentId,
     },
     /// Everything is in use or offered to others.
     NothingFree {
-        /// Which agent.
+        /// The agent.
         agent: AgentId,
     },
-    /// The framework does not want offers of this agent.
+    /// The framework's offer constraints exclude this agent.
     Constraint {
-        /// Which agent.
+        /// The agent.
         agent: AgentId,
-        /// In which role.
+        /// The role.
         role: Role,
         /// The constraint that failed.
         failing: String,
     },
-    /// Agents with GPUs go to frameworks with the capability alone.
+    /// Agents with GPUs are offered only to frameworks with the GPU capability.
     Gpus {
-        /// Which agent.
+        /// The agent.
         agent: AgentId,
     },
-    /// The agent stands in a region other than the master's.
+    /// The agent is in a different region from the master.
     Region {
-        /// Which agent.
+        /// The agent.
         agent: AgentId,
         /// Its region.
         region: String,
     },
-    /// What is free there is reserved for other roles.
+    /// The free resources are reserved for other roles.
     Reserved {
-        /// Which agent.
+        /// The agent.
         agent: AgentId,
-        /// In which role the framework asked.
+        /// The framework's role.
         role: Role,
-        /// For whom most of it is reserved.
+        /// The role with the largest reservation.
         owner: Role,
-        /// What is free there.
+        /// The agent's free resources.
         free: Resources,
     },
-    /// What is free there needs a capability that the framework does not have.
+    /// The free resources require a capability that the framework does not have.
     Capability {
-        /// Which agent.
+        /// The agent.
         agent: AgentId,
         /// The capability, as Mesos names it.
         capability: &'static str,
-        /// What is free there.
+        /// The agent's free resources.
         free: Resources,
     },
-    /// The role, or one above it, reached its limit.
+    /// The role or one of its ancestors has reached its limit.
     Limit {
-        /// Which agent.
+        /// The agent.
         agent: AgentId,
-        /// In which role.
+        /// The framework's role.
         role: Role,
-        /// Whose limit it is.
+        /// The role that has the limit.
         limited: Role,
-        /// Of which resource.
+        /// The resource name.
         name: Name,
         /// The limit.
         limit: Fixed,
-        /// What counts against it.
+        /// The amount charged to the limit.
         consumed: Fixed,
     },
-    /// What is free is kept for the guarantees of others.
+    /// The free resources are held back for the guarantees of other roles.
     Headroom {
-        /// Which agent.
+        /// The agent.
         agent: AgentId,
-        /// In which role.
+        /// The framework's role.
         role: Role,
-        /// Of which resource.
+        /// The resource name.
         name: Name,
-        /// How much is free in the cluster.
+        /// The free amount in the cluster.
         available: Fixed,
-        /// How much of that is kept.
+        /// The part of that amount that is held back.
         required: Fixed,
-        /// For whom most of it is kept.
+        /// The role for which the most is held back.
         guaranteed: Role,
     },
-    /// What becomes free there is kept for somebody's large task.
+    /// Resources freed on the agent are being accumulated for a large task.
     HoleKept {
-        /// Which agent.
+        /// The agent.
         agent: AgentId,
-        /// For whom.
+        /// The framework that the accumulation is for.
         framework: FrameworkId,
-        /// Until when.
+        /// When the accumulation expires.
         until: Timestamp,
     },
-    /// Not even one bundle of the framework's demand fits; of several agents, those that lack
-    /// least come first.
+    /// No bundle of the framework's demand fits. Agents with the smallest shortfall are listed
+    /// first.
     Demand {
-        /// Which agent.
+        /// The agent.
         agent: AgentId,
-        /// In which role.
+        /// The role.
         role: Role,
-        /// What is missing there for one bundle.
+        /// The shortfall for one bundle.
         missing: Amounts,
     },
-    /// What is left is below the smallest offer (Mesos: `min_allocatable_resources`).
+    /// The remaining resources are below the minimum offer size (Mesos:
+    /// `min_allocatable_resources`).
     TooSmall {
-        /// Which agent.
+        /// The agent.
         agent: AgentId,
-        /// What is free there.
+        /// The agent's free resources.
         free: Resources,
     },
-    /// It declined as much or more a short while ago.
+    /// The framework recently declined at least these resources, and its filter is still active.
     Filtered {
-        /// Which agent.
+        /// The agent.
         agent: AgentId,
-        /// In which role.
+        /// The role.
         role: Role,
-        /// What is free there.
+        /// The agent's free resources.
         free: Resources,
         /// When the filter ends.
         until: Timestamp,
     },
-    /// It declined as much as this again and again, and so comes last for it for a while.
+    /// The framework repeatedly declined offers of this size and is temporarily deprioritized for
+    /// them.
     Aside {
-        /// Which agent.
+        /// The agent.
         agent: AgentId,
-        /// In which role.
+        /// The role.
         role: Role,
-        /// Until when.
+        /// When the deprioritization ends.
         until: Timestamp,
-        /// Who comes first.
+        /// The framework that is served first.
         against: FrameworkId,
     },
-    /// Somebody with a smaller share comes first.
+    /// A framework with a lower share is served first.
     Behind {
-        /// Which agent.
+        /// The agent.
         agent: AgentId,
-        /// In which role.
+        /// The role.
         role: Role,
-        /// Its share.
+        /// This framework's share.
         share: Share,
-        /// Who comes first.
+        /// The framework that is served first.
         against: FrameworkId,
-        /// Their share.
+        /// That framework's share.
         their_share: Share,
     },
     /// The next round decides.
     Next {
-        /// Which agent.
+        /// The agent.
         agent: AgentId,
-        /// In which role.
+        /// The role.
         role: Role,
     },
 }
 
 impl Unoffered {
-    /// The agent it is about; `None` when it is about the whole framework.
+    /// The agent that the reason concerns; `None` if it concerns the whole framework.
     pub const fn agent(&self) -> Option<&AgentId> {
         match self {
             Self::Inactive
@@ -205,8 +207,8 @@ impl Unoffered {
         }
     }
 
-    /// The reason without the agent it is about: equal for agents with the same reason, so that
-    /// thousands of agents read as one line.
+    /// The reason as text, without the agent. Agents with the same reason give the same text, so
+    /// thousands of them can be shown as one line.
     pub fn sentence(&self) -> String {
         let percent = |share: &Share| share.as_f64() * 100.0;
         match self {
@@ -325,58 +327,58 @@ impl fmt::Display for Unoffered {
     }
 }
 
-/// How a role stands.
+/// The allocation state of a role.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RoleReport {
-    /// Which role.
+    /// The role.
     pub role: Role,
     /// Its weight, in thousandths.
     pub weight: u64,
-    /// Its share, all roles below it counted, before the weight.
+    /// Its unweighted share, including descendants.
     pub share: Share,
-    /// How many grants it received, all roles below it counted.
+    /// The number of grants it received, including descendants.
     pub count: u64,
     /// Its quota.
     pub quota: Quota,
-    /// What counts against its quota.
+    /// The amounts charged to its quota.
     pub consumed: Amounts,
-    /// What of its guarantee is not satisfied.
+    /// The unsatisfied part of its guarantee.
     pub unsatisfied: Amounts,
-    /// What limits leave, its own and those of roles above it.
+    /// The usage of its own limits and of its ancestors' limits.
     pub rooms: Vec<Room>,
-    /// The roles beside it that are offered to before it, the next one last; at most ten.
+    /// Up to ten sibling roles that are served before it, the nearest one last.
     pub before: Vec<(Role, Share)>,
-    /// How many are offered to before it.
+    /// The total number of siblings served before it.
     pub n_before: usize,
     /// The frameworks in the role itself.
     pub clients: Vec<ClientReport>,
-    /// The holes kept for it.
+    /// The accumulations for this role.
     pub holes: Vec<Hole>,
 }
 
-/// What a limit leaves.
+/// A quota limit and its current usage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Room {
-    /// Whose limit it is.
+    /// The role that has the limit.
     pub role: Role,
-    /// Of which resource.
+    /// The resource name.
     pub name: Name,
     /// The limit.
     pub limit: Fixed,
-    /// What counts against it.
+    /// The amount charged to the limit.
     pub consumed: Fixed,
 }
 
-/// How a framework stands in a role.
+/// The allocation state of a framework in one role.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ClientReport {
-    /// Which framework.
+    /// The framework.
     pub framework: FrameworkId,
     /// Its share in this role.
     pub share: Share,
     /// How many grants it received in this role.
     pub count: u64,
-    /// Whether it takes offers.
+    /// Whether it is eligible for offers.
     pub standing: OfferEligibility,
     /// Bundles of its demand that were not granted yet; `None` without a demand.
     pub bundles_left: Option<u32>,
@@ -388,11 +390,12 @@ pub use self::OfferEligibility as Standing;
 /// Whether a framework can get offers in a role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OfferEligibility {
-    /// It can.
+    /// The framework is eligible.
     Takes,
-    /// It can, but comes last for offers that are no larger than one that it declined.
+    /// The framework is eligible, but is served last for offers no larger than one that it
+    /// declined.
     Aside {
-        /// Until when.
+        /// When the deprioritization ends.
         until: Timestamp,
     },
     /// It is not connected.
@@ -405,26 +408,26 @@ pub enum OfferEligibility {
     Left,
 }
 
-/// How an agent stands.
+/// The allocation state of an agent.
 #[derive(Debug, Clone, PartialEq)]
 pub struct AgentReport {
-    /// Which agent.
+    /// The agent.
     pub agent: AgentId,
     /// Whether it is offered.
     pub active: bool,
-    /// What nobody holds.
+    /// The unallocated resources.
     pub free: Resources,
-    /// Who holds the rest.
+    /// The allocations.
     pub held: Vec<Grant>,
-    /// The hole kept on it.
+    /// The accumulation on this agent.
     pub hole: Option<Hole>,
-    /// When it will be away, and who was asked to leave.
+    /// Its maintenance window.
     pub unavailability: Option<Unavailability>,
-    /// Who was asked to leave and did not answer yet.
+    /// The frameworks with an unanswered inverse offer.
     pub asked: Vec<FrameworkId>,
-    /// Why each framework that takes offers was not offered what is free, in the order of
-    /// frameworks; at most a hundred.
+    /// For up to a hundred eligible frameworks, in framework order, the reason why each was not
+    /// offered the free resources.
     pub unoffered: Vec<(FrameworkId, Role, Unoffered)>,
-    /// How many take offers.
+    /// The total number of clients that accept offers.
     pub n_takers: usize,
 }

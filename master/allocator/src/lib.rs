@@ -1,20 +1,22 @@
-//! The allocation module: which framework is offered which resources, and why not.
+//! The allocation module: decides which framework is offered which resources, and explains why
+//! others are not.
 //!
-//! A module is a pure state machine behind [`Allocator`]: facts come in, allocations and reasons
-//! come out. It knows neither sockets nor clocks nor protobuf. Conservation is its promise: at
-//! every instant each resource of an agent is either free or allocated to one framework in one
-//! role (a shared volume: to any number of them). *Allocated* here covers offered and used alike,
-//! as in Mesos; the master tells the two apart.
+//! A module is a pure state machine behind [`Allocator`]: it receives cluster changes and returns
+//! allocations and explanations. It uses no sockets, clocks or protobuf. It guarantees
+//! conservation: at every instant each resource of an agent is either free or allocated to one
+//! framework in one role (a shared volume may be allocated to any number of them). As in Mesos,
+//! *allocated* covers both offered and used resources; the master distinguishes the two.
 //!
-//! - [`Around`]: a module around another one, in a few lines.
-//! - [`spec`]: the facts and the decisions.
-//! - [`config`]: the settings of the shipped modules.
-//! - [`constraint`]: which agents a framework wants offers of.
-//! - [`modules`]: the modules by name.
+//! - [`Around`]: wraps another module and overrides some of its methods.
+//! - [`spec`]: the inputs and outputs of a module.
+//! - [`config`]: the settings of the built-in modules.
+//! - [`constraint`]: offer constraints, which select agents for a framework.
+//! - [`modules`]: the registry of modules by name.
 //! - [`drf`]: the default module, hierarchical weighted dominant resource fairness.
-//! - [`random`], [`best_fit`]: two others.
-//! - [`explain`]: why a framework was not offered an agent, as data.
-//! - `conformance` (feature of that name): what every module must keep to, as a test suite.
+//! - [`random`], [`best_fit`]: the other built-in modules.
+//! - [`explain`]: structured reasons why a framework was not offered an agent.
+//! - `conformance` (behind the feature of that name): a test suite for the invariants that every
+//!   module must uphold.
 
 mod around;
 pub mod best_fit;
@@ -51,34 +53,33 @@ pub use spec::*;
 
 /// An allocation module.
 ///
-/// Facts about unknown frameworks or agents are ignored: the master removes in any order.
-/// Every method is deterministic; ties end in an id.
+/// Calls about unknown frameworks or agents are ignored, because the master removes them in any
+/// order. Every method is deterministic; ties are finally broken by id.
 pub trait Allocator: fmt::Debug + Send {
-    /// A framework subscribed, or what it wants changed. Keeps what it holds, and its filters in
-    /// the roles that it keeps and that were not suppressed before; an inactive framework becomes
-    /// active.
+    /// Adds or updates a framework, and activates it. It keeps its allocations, and its filters in
+    /// the roles that it retains and that were not suppressed before.
     fn add_framework(&mut self, framework: &FrameworkId, spec: FrameworkSpec);
 
-    /// A framework disconnected: no offers until it is added again. Its filters and demands are
-    /// forgotten, what it holds stays held.
+    /// Deactivates a disconnected framework: it gets no offers until it is added again. Its filters
+    /// and demands are dropped; its allocations remain.
     fn deactivate_framework(&mut self, framework: &FrameworkId);
 
-    /// A framework is gone; what it still holds becomes free.
+    /// Removes a framework and frees its remaining allocations.
     fn remove_framework(&mut self, framework: &FrameworkId);
 
-    /// An agent registered. Replaces what was known of it, filters included.
+    /// Adds a registered agent. Replaces any previous state for it, including filters.
     fn add_agent(&mut self, agent: &AgentId, spec: AgentSpec);
 
-    /// An agent may be offered (`true`), or must not be while it is disconnected, deactivated or
-    /// drained (`false`).
+    /// Enables offers from an agent (`true`), or disables them while it is disconnected,
+    /// deactivated or drained (`false`).
     fn set_agent_active(&mut self, agent: &AgentId, active: bool);
 
-    /// When the agent will be away; `None`: it stays. Frameworks that hold something there are
-    /// asked to leave.
+    /// Sets the agent's maintenance window, or clears it with `None`. Frameworks with allocations
+    /// on the agent receive inverse offers.
     fn set_unavailability(&mut self, agent: &AgentId, unavailability: Option<Unavailability>);
 
-    /// The framework answered the inverse offer, or it was rescinded: it may be asked again after
-    /// `until` (`None`: at once).
+    /// Records that an inverse offer was answered or rescinded. Another one may be sent after
+    /// `until` (`None`: immediately).
     fn answer_inverse(
         &mut self,
         agent: &AgentId,
@@ -86,19 +87,21 @@ pub trait Allocator: fmt::Debug + Send {
         until: Option<Timestamp>,
     );
 
-    /// An agent is gone, with everything held there.
+    /// Removes an agent and all allocations on it.
     fn remove_agent(&mut self, agent: &AgentId);
 
-    /// `grant.resources` on `agent` are free again. More than is held cannot come back.
+    /// Frees `grant.resources` on `agent`. Anything beyond the framework's allocation is ignored.
     fn recover(&mut self, now: Timestamp, agent: &AgentId, grant: &Grant, recovery: Recovery);
 
-    /// Resources of `agent` became others: reserved, unreserved, made a volume or no longer one.
-    /// With `holder` they stay held by that framework in that role; without, they are and stay
-    /// free. `from` and `to` have the same amounts, except when an oversubscribed agent gains or
-    /// loses free revocable `cpus`: then one of them is empty.
+    /// Converts resources of `agent`: reserves or unreserves them, or creates or destroys a volume.
+    ///
+    /// With `holder` they stay allocated to that framework in that role; without it they must be
+    /// free and stay free. `from` and `to` have equal amounts, except when an oversubscribed agent
+    /// gains or loses free revocable `cpus`, in which case one of them is empty.
     ///
     /// # Errors
-    /// [`ConvertError`] when `from` is not where it should be; nothing changed then.
+    /// [`ConvertError`] if the holder or the free resources do not contain `from`. Nothing is
+    /// changed in that case.
     fn convert(
         &mut self,
         agent: &AgentId,
@@ -107,20 +110,22 @@ pub trait Allocator: fmt::Debug + Send {
         to: &Resources,
     ) -> Result<(), ConvertError>;
 
-    /// The framework wants no offers in these roles; in all of its roles when empty.
+    /// Suppresses offers to the framework in these roles, or in all its roles if the set is empty.
     fn suppress(&mut self, framework: &FrameworkId, roles: &BTreeSet<Role>);
 
-    /// The framework wants offers in these roles again (all when empty) and its filters for them
-    /// are forgotten.
+    /// Revives offers to the framework in these roles (all if empty) and clears its filters for
+    /// them.
     fn revive(&mut self, framework: &FrameworkId, roles: &BTreeSet<Role>);
 
-    /// What the framework would use in this role; `None` ends the demand, and it is offered
-    /// whatever its share brings.
+    /// Sets the framework's demand in this role. With `None` the demand is cleared and the
+    /// framework is offered resources by share alone.
     fn set_demand(&mut self, framework: &FrameworkId, role: &Role, demand: Option<Demand>);
 
-    /// The tasks that the framework would start in this role if it could, the most important size
-    /// first. `None`: it does not say, and is judged by what its tasks gave back and by what it
-    /// declines. Ends with the connection.
+    /// Sets the tasks that the framework is waiting to launch in this role, the most important size
+    /// first.
+    ///
+    /// With `None`, task sizes are inferred from the resources that its tasks released and from the
+    /// offers it declines. Cleared when the framework disconnects.
     fn set_pending(
         &mut self,
         _framework: &FrameworkId,
@@ -129,7 +134,7 @@ pub trait Allocator: fmt::Debug + Send {
     ) {
     }
 
-    /// What frameworks that take offers in this role, or in one below it, say to wait.
+    /// The pending tasks reported by frameworks that accept offers in this role or its descendants.
     fn pending(&self, _role: &Role) -> Vec<Pending> {
         Vec::new()
     }
@@ -141,10 +146,11 @@ pub trait Allocator: fmt::Debug + Send {
         None
     }
 
-    /// Replaces what later rounds must leave out of their offers.
+    /// Replaces the restrictions on what later rounds may offer.
     fn restrict(&mut self, _restrictions: &Restrictions) {}
 
-    /// Whether the framework takes offers of this agent in this role, whatever is free there.
+    /// Whether the framework is eligible for offers from this agent in this role, regardless of
+    /// what is free there.
     fn may_offer(&self, _framework: &FrameworkId, _role: &Role, _agent: &AgentId) -> bool {
         true
     }
@@ -155,47 +161,51 @@ pub trait Allocator: fmt::Debug + Send {
         false
     }
 
-    /// Shares of this role count `1 / weight` from now on; `weight` in thousandths, above 0.
+    /// Sets a role's weight in thousandths, which must be above 0. The role's share is divided by
+    /// its weight.
     fn set_weight(&mut self, role: &Role, weight_thousandths: u64);
 
-    /// What a role and its descendants may have and are promised; the default quota ends both.
+    /// Sets the guarantees and limits of a role and its descendants. The default quota removes
+    /// both.
     fn set_quota(&mut self, role: &Role, quota: Quota);
 
-    /// No allocation until [`Self::resume`]: the master does not know enough yet.
+    /// Pauses allocation until [`Self::resume`], while the master's view of the cluster is
+    /// incomplete.
     fn pause(&mut self);
 
-    /// Allocations go on.
+    /// Resumes allocation.
     fn resume(&mut self);
 
-    /// Decides. Everything returned counts as allocated from here on. A second round without
-    /// news returns nothing.
+    /// Runs an allocation round. Everything returned counts as allocated from now on. A second
+    /// round with no changes in between returns nothing.
     fn allocate(&mut self, now: Timestamp) -> Round;
 
-    /// When something ends by time alone, so that a round is worth its while without other news.
+    /// The next time at which something expires, so that a round is useful even if nothing else
+    /// changes.
     fn next_deadline(&self) -> Option<Timestamp>;
 
-    /// Why `framework` was offered nothing on the agents where it was offered nothing: one reason
-    /// per agent, or one for the whole framework. The cost is paid only here.
+    /// Explains why `framework` was offered nothing: one reason for each agent without an offer, or
+    /// one for the whole framework. Explanations cost nothing until this is called.
     fn explain(&self, now: Timestamp, framework: &FrameworkId) -> Vec<Unoffered>;
 
-    /// How a role stands, and why it gets no more; `None` when the module knows nothing of it.
+    /// Reports a role's state and why it gets no more resources. `None` if the role is unknown.
     fn explain_role(&self, _role: &Role) -> Option<RoleReport> {
         None
     }
 
-    /// How an agent stands, and why what is free there was not offered; `None` when the module
-    /// knows nothing of it.
+    /// Reports an agent's state and why its free resources were not offered. `None` if the agent is
+    /// unknown.
     fn explain_agent(&self, _now: Timestamp, _agent: &AgentId) -> Option<AgentReport> {
         None
     }
 
-    /// How far the round has come that the last call left unfinished; `None`: it left none, or
-    /// the module does not tell.
+    /// The progress of the round that the last call left unfinished. `None` if there is none, or if
+    /// the module does not report progress.
     fn under_way(&self) -> Option<UnderWay> {
         None
     }
 
-    /// The dominant share of a role, all that its descendants hold counted.
+    /// The dominant share of a role, including the allocations of its descendants.
     fn role_share(&self, role: &Role) -> Share;
 
     /// The dominant share of a framework over all its roles.
@@ -207,24 +217,25 @@ pub trait Allocator: fmt::Debug + Send {
     /// The quota of a role; the default when none was set.
     fn quota(&self, role: &Role) -> Quota;
 
-    /// What counts against the role's quota: everything reserved for it or below, and what it and
-    /// its descendants hold of the rest, revocable resources left out.
+    /// The amounts charged to the role's quota: all reservations for it or its descendants, plus
+    /// their unreserved allocations. Revocable resources are excluded.
     fn consumed(&self, role: &Role) -> Amounts;
 
-    /// The accumulations that are kept at present.
+    /// The current accumulations.
     fn holes(&self) -> Vec<Hole>;
 
-    /// The same, with how far each has come; nothing when the module does not tell.
+    /// The current accumulations with their progress. Empty if the module does not report progress.
     fn kept(&self) -> Vec<Kept> {
         Vec::new()
     }
 
-    /// What nobody holds on an agent; nothing when it is unknown. With [`Self::held`] it makes up
-    /// the agent's total exactly (shared volumes aside, which are always here), so that a caller
-    /// can compare its own books.
+    /// The unallocated resources of an agent; empty if the agent is unknown.
+    ///
+    /// Together with [`Self::held`] this equals the agent's total exactly (apart from shared
+    /// volumes, which always appear here), so a caller can check its own accounting.
     fn free(&self, agent: &AgentId) -> Resources;
 
-    /// Who holds what on an agent, offered or used, one grant per framework and role in their
-    /// order.
+    /// The allocations on an agent, offered or used: one grant per framework and role, sorted by
+    /// both.
     fn held(&self, agent: &AgentId) -> Vec<Grant>;
 }

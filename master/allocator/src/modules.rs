@@ -13,27 +13,27 @@ use serde_json::Value;
 
 use crate::{Allocator, Amounts, BestFit, Common, Drf, Placement, RandomSorter, Settings};
 
-/// Makes a module that knows nothing yet: once whenever a master begins to decide.
+/// Creates an empty module. Called each time a master starts leading.
 pub type Make = Arc<dyn Fn() -> Box<dyn Allocator> + Send + Sync>;
 
-/// Checks a configuration, and makes modules by it.
+/// Validates a configuration and returns a constructor for modules that use it.
 pub type Factory = fn(&Value) -> Result<Make, ModuleError>;
 
 /// The name of the default module.
 pub const DEFAULT: &str = "drf";
 
-/// Why there is no such module.
+/// The reason why a module could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum ModuleError {
-    /// Nobody added one of this name.
+    /// No module has this name.
     #[error("unknown allocation module {name:?}; the available modules are {known}")]
     Unknown {
-        /// What was asked.
+        /// The requested name.
         name: String,
-        /// What there is.
+        /// The available names.
         known: String,
     },
-    /// The configuration does not read.
+    /// The configuration cannot be parsed.
     #[error("invalid allocation module configuration")]
     Unreadable(#[source] serde_json::Error),
     /// The configuration contradicts itself.
@@ -52,7 +52,7 @@ impl fmt::Debug for Modules {
 }
 
 impl Default for Modules {
-    /// The shipped ones: `drf`, `random`, `best-fit`.
+    /// The built-in modules: `drf`, `random`, `best-fit`.
     fn default() -> Self {
         let mut modules = Self(BTreeMap::new());
         modules.add(DEFAULT, |config| {
@@ -74,7 +74,7 @@ impl Default for Modules {
 }
 
 impl Modules {
-    /// Adds a module, in place of another of that name.
+    /// Adds a module, replacing any other with that name.
     pub fn add(&mut self, name: &str, factory: Factory) {
         self.0.insert(name.to_owned(), factory);
     }
@@ -84,10 +84,11 @@ impl Modules {
         self.0.keys().map(String::as_str)
     }
 
-    /// Makes modules of this name by this configuration; `null` is the default one.
+    /// Returns a constructor for the named module with this configuration. `null` selects the
+    /// default configuration.
     ///
     /// # Errors
-    /// [`ModuleError`], with what was asked and what there is.
+    /// [`ModuleError`], with the requested and the available names.
     pub fn make(&self, name: &str, config: &Value) -> Result<Make, ModuleError> {
         let Some(factory) = self.0.get(name) else {
             let known: Vec<&str> = self.names().collect();
@@ -100,7 +101,7 @@ impl Modules {
     }
 }
 
-/// The configuration of the shipped modules, as JSON. What is left out keeps its default.
+/// The JSON configuration of the built-in modules. Omitted fields keep their defaults.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Config {
@@ -108,32 +109,33 @@ struct Config {
     min_allocatable: Option<Vec<BTreeMap<String, f64>>>,
     /// Names that do not count in shares, such as `["gpus"]`.
     share_excluded: Option<Vec<String>>,
-    /// Whether agents with GPUs are kept from frameworks without the capability.
+    /// Whether agents with GPUs are withheld from frameworks without the capability.
     filter_gpus: Option<bool>,
-    /// The master's own place, `region/zone`.
+    /// The master's fault domain, as `region/zone`.
     domain: Option<String>,
     /// `rotate`, `spread`, `pack` or `random`.
     placement: Option<String>,
-    /// For whatever is random.
+    /// The seed for all random choices.
     seed: Option<u64>,
-    /// From how many fruitless returns in a row on a framework steps aside.
+    /// The number of consecutive unused offers after which a framework is deprioritized.
     decline_patience: Option<u32>,
-    /// For how many seconds it steps aside.
+    /// How long it stays deprioritized, in seconds.
     aside_secs: Option<u64>,
     /// How many accumulations a role may have at once.
     holes_per_role: Option<u32>,
-    /// How many percent of the cluster accumulations may be promised.
+    /// The percentage of the cluster that may be set aside for accumulations.
     kept_percent: Option<u32>,
-    /// For how many seconds one is kept in which nothing comes free.
+    /// How long an accumulation lasts if nothing is freed on its agent, in seconds.
     hole_timeout_secs: Option<u64>,
-    /// After how many looks at a client on an agent a call ends, and the next one goes on.
+    /// The number of evaluations (one client on one agent) after which a call returns. The next
+    /// call continues the round.
     round_looks: Option<u64>,
 }
 
-/// Reads and checks the configuration of a shipped module.
+/// Parses and validates the configuration of a built-in module.
 ///
 /// # Errors
-/// [`ModuleError`] for what does not read or cannot be meant.
+/// [`ModuleError`] if the configuration is malformed or invalid.
 pub fn settings(config: &Value) -> Result<Settings, ModuleError> {
     let config = match config {
         Value::Null => Config::default(),

@@ -18,7 +18,7 @@ pub struct PlanSettings {
     pub share_excluded: BTreeSet<Name>,
 }
 
-/// What a module must leave out of its offers.
+/// The resources that a module must withhold from its offers.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Restrictions {
     /// Resources that are not offered when they are free.
@@ -29,8 +29,8 @@ pub struct Restrictions {
     pub headroom: Resources,
     /// Unused guarantees may be offered to other roles.
     pub lend: bool,
-    /// Except the guarantees of these roles.
+    /// The roles whose guarantees are never lent.
     pub unlent: BTreeSet<Role>,
-    /// And except to these frameworks in these roles, whose tasks cannot be preempted.
+    /// The frameworks and roles that may not borrow, because their tasks cannot be preempted.
     pub non_borrowers: BTreeSet<(FrameworkId, Role)>,
 }

@@ -1,8 +1,8 @@
-//! A module that leaves it to chance: roles by weighted lot, then the frameworks of a role by lot.
+//! A randomized module: draws roles at random by weight, then the frameworks of a role uniformly.
 //!
-//! Shares do not count, weights do (Mesos: `sorter/random`). What chance decides follows from the
-//! seed, the round, the agent and the phase, so that the same facts give the same offers on every
-//! machine. Everything else is as `docs/design/allocation.md` says.
+//! Shares are ignored and weights apply (Mesos: `sorter/random`). The draws derive from the seed,
+//! the round, the agent and the phase, so the same inputs give the same offers on every machine.
+//! Everything else follows `docs/design/allocation.md`.
 
 use crate::Settings;
 use allotment_types::random::{Random, mix};
@@ -12,7 +12,7 @@ use crate::engine::{Books, Branch, Engine, Flow, Phase, Policy, ROOT, Slot, View
 /// The module `random`.
 pub type RandomSorter = Engine<Chance>;
 
-/// Nobody in particular first.
+/// The policy that serves clients in random order.
 #[derive(Debug, Default)]
 pub struct Chance;
 
@@ -46,7 +46,7 @@ impl Policy for Chance {
     }
 }
 
-/// Visits what is below a role, by weighted lot. Says whether to stop.
+/// Visits the subtree of a role in weighted random order. Returns whether to stop.
 fn draw_below(
     books: &Books,
     lots: &mut Lots,
@@ -76,7 +76,7 @@ fn draw_below(
     false
 }
 
-/// A sequence of numbers that follows from its seed.
+/// A deterministic random sampler.
 #[derive(Debug)]
 struct Lots(Random);
 
@@ -99,12 +99,12 @@ impl Lots {
         ))
     }
 
-    /// A number below `bound`, which is above 0; even but for one part in 2^64 / bound.
+    /// A number below `bound`, which must be above 0. The bias is at most one part in 2^64 / bound.
     fn below(&mut self, bound: u128) -> u128 {
         self.0.next_u128() % bound
     }
 
-    /// Takes one out, with a chance in proportion to its weight.
+    /// Removes one item, chosen with probability proportional to its weight.
     fn take<T>(&mut self, from: &mut Vec<(T, u64)>) -> Option<T> {
         let total: u128 = from.iter().map(|(_, weight)| u128::from(*weight)).sum();
         if total == 0 {

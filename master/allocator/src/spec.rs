@@ -1,4 +1,4 @@
-//! The facts that a module is told, and what it decides.
+//! The inputs and outputs of an allocation module.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,38 +10,40 @@ use allotment_types::{
 
 use crate::constraint::Constraints;
 
-/// Amounts of scalars by name, of any lot.
+/// Scalar amounts by resource name, summed over all lots.
 pub type Amounts = BTreeMap<Name, Fixed>;
 
-/// The smallest bundle worth an offer: at least all amounts of any one of these. An empty list
-/// takes anything (Mesos: `min_allocatable_resources`, `OfferFilters.MinAllocatableResources`).
+/// The minimum offer size: an offer must contain all amounts of at least one entry.
+///
+/// An empty list allows any offer (Mesos: `min_allocatable_resources`,
+/// `OfferFilters.MinAllocatableResources`).
 pub type MinAllocatable = Vec<Amounts>;
 
-/// What the module must know of a framework.
+/// The description of a framework that a module needs.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct FrameworkSpec {
-    /// The roles it takes offers in; at least one.
+    /// The roles it is subscribed to; at least one.
     pub roles: BTreeMap<Role, RoleSpec>,
-    /// What it can deal with.
+    /// Its capabilities.
     pub capabilities: Capabilities,
 }
 
-/// What a framework wants in one role.
+/// A framework's offer settings in one role.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct RoleSpec {
-    /// It wants no offers at present.
+    /// Whether offers are suppressed.
     pub suppressed: bool,
-    /// The smallest bundle it wants; `None`: what the module is configured to.
+    /// The minimum offer size; `None` uses the module's setting.
     pub min_allocatable: Option<MinAllocatable>,
-    /// The agents it wants offers of; `None`: all (Mesos 1.11: `OfferConstraints`).
+    /// The offer constraints; `None` allows all agents (Mesos 1.11: `OfferConstraints`).
     pub constraints: Option<Constraints>,
 }
 
-/// What a framework can deal with (Mesos: `FrameworkInfo.Capability`). What it cannot is left
-/// out of its offers.
+/// A framework's capabilities (Mesos: `FrameworkInfo.Capability`). Resources that need a missing
+/// capability are left out of its offers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Capabilities {
-    /// Resources that may be taken away.
+    /// Revocable resources.
     pub revocable: bool,
     /// Volumes that several tasks use at once.
     pub shared: bool,
@@ -53,63 +55,64 @@ pub struct Capabilities {
     pub reservation_refinement: bool,
 }
 
-/// What a framework would use at once in one role, so that it is offered that and no fragments.
+/// The resources that a framework would use immediately in one role, so that it is offered whole
+/// bundles and no fragments.
 ///
-/// It is offered agents where `bundle` fits, as many bundles of each as fit, until `count` were
-/// offered; then nothing until it states a demand again. Offers that it declines, or that are
-/// rescinded, do not come back by themselves: whoever still wants them states the demand anew.
+/// The framework is offered as many bundles as fit on each agent where `bundle` fits, until `count`
+/// have been offered. It then gets nothing until it states a new demand. Declined or rescinded
+/// offers do not restore the count; a framework that still wants them must state the demand again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Demand {
     /// The smallest useful bundle: amounts, and how many ports (as the amount of `ports`).
     pub bundle: Amounts,
-    /// How many bundles.
+    /// The number of bundles.
     pub count: u32,
-    /// Whoever has less than others is kept what becomes free on an agent until a bundle fits:
-    /// this one may be. Bounded, see the module's configuration.
+    /// Whether resources freed on an agent may be accumulated until a bundle fits, when this
+    /// framework has less than others. The module's configuration bounds this.
     pub hole: bool,
 }
 
-/// Tasks of one size that a framework would start now, if it could.
+/// Tasks of one size that a framework is waiting to launch.
 ///
-/// Offers do not change by it: it tells for how much to keep what becomes free on an agent, when
-/// the framework has less than others and its tasks are larger than what comes free at once.
+/// This does not change offers. It sets how much to accumulate on an agent when the framework has
+/// less than others and its tasks are larger than what is freed at one time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pending {
-    /// What one of them needs: amounts, and how many ports (as the amount of `ports`).
+    /// The needs of one task: amounts, and the number of ports (as the amount of `ports`).
     pub bundle: Amounts,
-    /// How many.
+    /// The number of tasks.
     pub count: u32,
 }
 
-/// What the module must know of an agent.
+/// The description of an agent that a module needs.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct AgentSpec {
-    /// Everything it has.
+    /// Its total resources.
     pub total: Resources,
-    /// What runs there already, as an agent that re-registers reports it.
+    /// The resources already in use, as reported by a re-registering agent.
     pub used: Vec<Grant>,
     /// For constraints on `HOSTNAME`.
     pub hostname: String,
     /// For constraints on attributes.
     pub attributes: Vec<Attribute>,
-    /// Where it stands, when it says.
+    /// Its fault domain, if it reports one.
     pub domain: Option<FaultDomain>,
 }
 
-/// When an agent will be away (Mesos: `Unavailability`).
+/// An agent's maintenance window (Mesos: `Unavailability`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Unavailability {
-    /// From when.
+    /// The start of the window.
     pub start: Timestamp,
-    /// For how long; `None`: for good.
+    /// The length of the window; `None` means indefinitely.
     pub duration: Option<Duration>,
 }
 
-/// What a role and its descendants together may have and are promised; a name that is missing is
-/// unlimited, or promised nothing (Mesos: `quota.md`).
+/// The guarantees and limits of a role together with its descendants. A missing resource name has
+/// no limit or no guarantee (Mesos: `quota.md`).
 ///
-/// Whoever sets quotas has checked that they go together: no guarantee above its limit, the
-/// children's guarantees no more than their parent's, no child's limit above its parent's.
+/// The caller must have validated the quotas: no guarantee exceeds its limit, the children's
+/// guarantees do not exceed their parent's, and no child's limit exceeds its parent's.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Quota {
     /// Kept available for the role.
@@ -121,66 +124,66 @@ pub struct Quota {
 /// Resources that one framework holds in one role.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Grant {
-    /// Who holds them.
+    /// The framework.
     pub framework: FrameworkId,
-    /// In which of its roles.
+    /// The role that the resources are allocated in.
     pub role: Role,
-    /// What it holds.
+    /// The allocated resources.
     pub resources: Resources,
 }
 
-/// What became of resources that are free again.
+/// The reason why resources were recovered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Recovery {
-    /// The framework declined them, or left them over when it accepted: it is not offered a
-    /// bundle that they contain for so long (zero: no filter).
+    /// The framework declined them, or left them unused when it accepted. For `refuse_for` it is
+    /// not offered any subset of them (zero: no filter).
     Declined {
-        /// How long.
+        /// The duration of the filter.
         refuse_for: Duration,
         /// The framework used part of the offer.
         used_some: bool,
     },
-    /// The offer was taken back or expired.
+    /// The offer was rescinded or expired.
     Rescinded,
-    /// They were in use and no longer are.
+    /// The task or executor that used them ended.
     Ended,
 }
 
 /// A decision: offer these resources of this agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Allocation {
-    /// To whom.
+    /// The framework that receives the offer.
     pub framework: FrameworkId,
-    /// In which of its roles.
+    /// The role that the offer is made in.
     pub role: Role,
-    /// Of which agent.
+    /// The agent.
     pub agent: AgentId,
-    /// What is offered.
+    /// The offered resources.
     pub resources: Resources,
 }
 
-/// A decision: ask this framework to leave this agent before it goes away.
+/// A decision: send this framework an inverse offer for this agent ahead of maintenance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InverseAllocation {
-    /// Whom to ask.
+    /// The framework that receives the inverse offer.
     pub framework: FrameworkId,
-    /// Which agent.
+    /// The agent.
     pub agent: AgentId,
-    /// When it will be away.
+    /// The maintenance window.
     pub unavailability: Unavailability,
 }
 
-/// What one round decided.
+/// The result of one allocation round.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Round {
     /// In the order of the decisions. All of it counts as allocated from here on.
     pub allocations: Vec<Allocation>,
-    /// Once per framework and agent until they are answered.
+    /// The inverse offers: at most one per framework and agent until it is answered.
     pub inverse: Vec<InverseAllocation>,
-    /// The call ended before the round did: the next one goes on, and is due at once. What was
-    /// decided so far holds.
+    /// Whether the call returned before the round was complete. The next call continues it and is
+    /// due immediately. The decisions so far remain valid.
     pub unfinished: bool,
-    /// How much was looked at: how often one client was considered on one agent.
+    /// The number of evaluations, each of which considers one client on one agent.
     pub looks: u64,
 }
 
@@ -191,31 +194,32 @@ impl Round {
     }
 }
 
-/// How far a round has come that one call of `allocate` was not enough for.
+/// The progress of a round that needs more than one call of `allocate`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UnderWay {
     /// Calls so far.
     pub calls: u64,
-    /// After so many looks a call begins nothing more.
+    /// The number of evaluations after which a call starts no more work.
     pub looks_per_call: u64,
-    /// What the round is at.
+    /// The current phase.
     pub part: Part,
-    /// Agents that this part is done with; clients where it takes one after the other.
+    /// The number of agents that this phase has processed, or of clients if the phase iterates over
+    /// clients.
     pub done: usize,
-    /// Of how many.
+    /// The total number to process.
     pub of: usize,
 }
 
-/// A part of a round, in their order.
+/// The phases of a round, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Part {
-    /// Agent after agent: what is promised to roles.
+    /// Satisfies role guarantees, agent by agent.
     Guarantees,
-    /// Client after client: demands that the module places before fair share.
+    /// Places demands ahead of fair share, client by client.
     Demands,
-    /// Agent after agent: everybody by their share.
+    /// Allocates by share, agent by agent.
     FairShare,
-    /// No part of a round any more: what is kept for large tasks is decided with fair share.
+    /// Unused: accumulations for large tasks are decided in the fair-share phase.
     Holes,
 }
 
@@ -237,32 +241,32 @@ impl fmt::Display for UnderWay {
     }
 }
 
-/// What becomes free on one agent, accumulated for a large task until that fits.
+/// Resources freed on one agent that are set aside until a large task fits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Accumulation {
-    /// On which agent.
+    /// The agent.
     pub agent: AgentId,
-    /// For whom.
+    /// The framework that the resources are set aside for.
     pub framework: FrameworkId,
-    /// In which of its roles.
+    /// The framework's role.
     pub role: Role,
-    /// What must fit.
+    /// The task size that must fit.
     pub bundle: Amounts,
-    /// When it is given up.
+    /// When the accumulation expires.
     pub until: Timestamp,
 }
 
 /// The earlier name of [`Accumulation`].
 pub type Hole = Accumulation;
 
-/// An accumulation, and how far it has come.
+/// An accumulation and its progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Kept {
-    /// What is kept, where, and for whom.
+    /// The accumulation.
     pub accumulation: Accumulation,
-    /// How much of the bundle is there.
+    /// The part of the bundle accumulated so far.
     pub gathered: Amounts,
-    /// Since when it is kept.
+    /// When the accumulation started.
     pub since: Timestamp,
 }
 
@@ -272,20 +276,20 @@ pub enum ConvertError {
     /// No such agent.
     #[error("agent {agent} not found")]
     UnknownAgent {
-        /// Which agent.
+        /// The agent.
         agent: AgentId,
     },
-    /// They are not where they should be.
+    /// The resources to convert are not available.
     #[error(
         "cannot convert {asked}: agent {agent} has only {held} available for the conversion; \
          wait until the resources are free, or request less"
     )]
     NotThere {
-        /// Which agent.
+        /// The agent.
         agent: AgentId,
-        /// What was named.
+        /// The requested resources.
         asked: Resources,
-        /// What is there.
+        /// The available resources.
         held: Resources,
     },
 }
@@ -300,7 +304,7 @@ pub struct Share {
 }
 
 impl Share {
-    /// The share as a number between 0 and 1, for people.
+    /// The share as a number between 0 and 1, for display.
     #[expect(clippy::cast_precision_loss, reason = "printed, never compared")]
     pub fn as_f64(self) -> f64 {
         if self.denominator == 0 {
@@ -318,10 +322,11 @@ pub struct Common {
     pub min_allocatable: MinAllocatable,
     /// Names that do not count in shares (Mesos: `fair_sharing_excluded_resource_names`).
     pub share_excluded: BTreeSet<Name>,
-    /// Agents with GPUs are kept from frameworks without the capability (Mesos:
+    /// Whether agents with GPUs are withheld from frameworks without the capability (Mesos:
     /// `filter_gpu_resources`).
     pub filter_gpus: bool,
-    /// The master's own place; agents of other regions go to region-aware frameworks alone.
+    /// The master's fault domain. Agents in other regions are offered only to region-aware
+    /// frameworks.
     pub domain: Option<FaultDomain>,
 }
 

@@ -1,8 +1,9 @@
 //! One group commit to the registry's log: `cargo bench -p allotment-raft --bench log`.
 //!
-//! A member that is alone proposes 64 records of 256 bytes, writes them as one block and learns that
-//! they are committed; in memory, and on the disk below the current folder, where a sync is nearly
-//! all of it. `master/benches/registry.rs` compares with redb and asks three masters.
+//! A single member proposes 64 records of 256 bytes, writes them as one block and learns that they
+//! are committed. It runs in memory, and on the disk below the current directory, where the sync
+//! takes nearly all of the time. `master/benches/registry.rs` compares with redb and measures three
+//! masters.
 
 #![allow(clippy::unwrap_used, reason = "a benchmark may panic")]
 
@@ -44,7 +45,7 @@ impl Log {
         self.member.step(Timestamp::ZERO, input)
     }
 
-    /// Does what the member asks for; says how many records were committed by it.
+    /// Performs the member's effects, and returns the number of records that were committed.
     fn perform(&mut self, mut effects: Vec<Effect>) -> usize {
         let mut committed = 0;
         while !effects.is_empty() {

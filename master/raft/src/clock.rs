@@ -1,9 +1,10 @@
-//! The group's clock: deadlines that are kept in the log mean the same under every leader.
+//! The group's clock, which gives deadlines in the log the same meaning under every leader.
 //!
-//! The leader's clock runs with its own monotonic time; its heartbeats tell it to the others, who
-//! go on from there when one of them leads. So the machines' wall clocks may differ, or jump,
-//! without moving a deadline. Only where nothing was heard, after everybody was down, does the
-//! wall clock decide, and never backwards past what the log says.
+//! The leader's clock advances with its monotonic time. Its heartbeats carry that time to the
+//! followers, which continue from it when one of them becomes the leader. So the machines' wall
+//! clocks may differ or jump without moving a deadline. The wall clock is used only if no heartbeat
+//! was received, after all members were down, and it never moves the time back before the last time
+//! in the log.
 
 use allotment_types::Timestamp;
 
@@ -14,7 +15,7 @@ pub(crate) struct GroupClock {
 }
 
 impl GroupClock {
-    /// Begins with the machine's own time.
+    /// Starts at the machine's own time.
     pub(crate) fn new(now: Timestamp) -> Self {
         Self {
             group: now,
@@ -26,13 +27,13 @@ impl GroupClock {
         self.group + now.since(self.local)
     }
 
-    /// The leader says that it is `group` now.
+    /// Adopts the time `group` that the leader reported.
     pub(crate) fn on_leader(&mut self, now: Timestamp, group: Timestamp) {
         self.group = group;
         self.local = now;
     }
 
-    /// The log says that it has been `group` once.
+    /// Advances the clock to at least `group`, a time found in the log.
     pub(crate) fn on_past(&mut self, now: Timestamp, group: Timestamp) {
         if self.at(now) < group {
             self.on_leader(now, group);

@@ -1,20 +1,20 @@
-//! The leader's lease: until when no other member can have become leader.
+//! The leader's lease: the time until which no other member can have become the leader.
 //!
-//! A follower that heard from its leader grants no vote for one election timeout (check-quorum's
-//! rule in raft-rs, and members refuse to vote for as long after they start). So a leader that
-//! asked at time `t` and was answered by a quorum leads at least until `t` plus that timeout, as
-//! long as everybody's monotonic clocks run at about the same speed. What the leader counts is
-//! shorter by a tick, because a follower's ticks are not aligned with what it hears, and by a
-//! tenth, for clocks that drift (Raft: Ongaro's thesis, 6.4.1).
+//! A follower that received a message from its leader grants no vote for one election timeout (the
+//! check-quorum rule in raft-rs; members also refuse to vote for that long after they start). So a
+//! leader that sent a request at time `t` and got responses from a quorum stays the leader at least
+//! until `t` plus that timeout, provided that all monotonic clocks run at about the same rate. The
+//! leader shortens the lease by one tick, because a follower's ticks are not aligned with the
+//! messages it receives, and by a tenth, for clock drift (Raft: Ongaro's thesis, 6.4.1).
 //!
-//! A process that was stopped finds its lease over as soon as it reads the clock.
+//! A process that was suspended finds its lease expired as soon as it reads the clock.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use allotment_types::Timestamp;
 
-/// Questions that were asked and the span they are worth.
+/// The outstanding lease requests, and the duration of the lease that each one grants.
 #[derive(Debug)]
 pub(crate) struct Lease {
     span: Duration,
@@ -31,7 +31,8 @@ impl Lease {
         }
     }
 
-    /// A question to send now; the answer repeats it. It tells the `group`'s time on the way.
+    /// Creates a lease request to send now, which the response echoes. It also carries the `group`
+    /// time.
     pub(crate) fn ask(&mut self, now: Timestamp, group: Timestamp) -> Vec<u8> {
         self.next += 1;
         self.asked.push_back((self.next, now));
@@ -40,13 +41,13 @@ impl Lease {
         question
     }
 
-    /// The group's time in a question.
+    /// The group's time in a lease request.
     pub(crate) fn time_in(question: &[u8]) -> Option<Timestamp> {
         let nanos = question.get(8..16)?.try_into().ok()?;
         Some(Timestamp::from_nanos(u64::from_le_bytes(nanos)))
     }
 
-    /// A quorum answered: until when the lease is valid now.
+    /// Handles a request that a quorum acknowledged, and returns the new expiry of the lease.
     pub(crate) fn on_answer(&mut self, question: &[u8]) -> Option<Timestamp> {
         let number = u64::from_le_bytes(question.get(..8)?.try_into().ok()?);
         let mut found = None;
@@ -62,12 +63,12 @@ impl Lease {
         found
     }
 
-    /// Until when a lease that begins now is valid.
+    /// The expiry of a lease that begins now.
     pub(crate) fn beginning(&self, now: Timestamp) -> Timestamp {
         now + self.span
     }
 
-    /// Another term: older answers are worth nothing.
+    /// Discards the outstanding requests. Call it when the term changes.
     pub(crate) fn reset(&mut self) {
         self.asked.clear();
     }

@@ -1,13 +1,14 @@
-//! The masters' replicated log: Raft as a pure state machine, and the files it is kept in.
+//! The masters' replicated log: Raft as a pure state machine, and the files that store it.
 //!
-//! - [`member`]: one member of the group. Facts in, effects out; no socket, clock, thread or
-//!   randomness of its own. It wraps `raft`'s `RawNode` and adds what that leaves open: a lease on
-//!   monotonic time, members with addresses, promotion of learners, compaction.
-//! - [`store`]: blocks with checksums in files, group commit, snapshots; a torn tail is cut, a
-//!   damaged block is named. The files are behind a trait, so that a simulator can tear them.
+//! - [`member`]: one member of the group. It turns inputs into effects, with no socket, clock,
+//!   thread or randomness of its own. It wraps `raft`'s `RawNode` and adds what that leaves open: a
+//!   lease on monotonic time, members with addresses, promotion of learners, compaction.
+//! - [`store`]: checksummed blocks in files, group commit, snapshots. A torn tail is truncated, and
+//!   a damaged block is reported. The files are behind a trait, so that a simulator can inject torn
+//!   writes.
 //! - [`wire`]: Raft's messages in our own encoding.
 //!
-//! What the entries mean is left to the application: they are bytes here.
+//! Entries are opaque bytes here. The application defines their meaning.
 
 mod clock;
 mod lease;

@@ -1,7 +1,7 @@
-//! The log in memory: what `raft` reads while it decides.
+//! The in-memory log that `raft` reads.
 //!
-//! Holds what is, or is about to be, durable since the last snapshot and a little before it, so
-//! that a member that lags a little needs no snapshot.
+//! It holds the entries that are durable, or about to be, since the last snapshot. It also holds a
+//! few before the snapshot, so that a member that lags slightly needs no snapshot.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -13,13 +13,13 @@ use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 pub(crate) struct Log {
     hard_state: HardState,
     conf_state: ConfState,
-    /// The entry before the first one here.
+    /// The index and term of the entry before the first one here.
     base: (u64, u64),
     entries: VecDeque<Entry>,
     bytes: usize,
-    /// The snapshot to hand to members that are too far behind.
+    /// The snapshot to send to members that are too far behind.
     snapshot: Option<Snapshot>,
-    /// Somebody wants a snapshot and there is none.
+    /// A snapshot was requested, and there is none.
     wanted: Cell<bool>,
 }
 
@@ -36,7 +36,8 @@ impl Log {
         entries: Vec<Entry>,
     ) -> Self {
         let last = base.0 + u64::try_from(entries.len()).unwrap_or(u64::MAX);
-        // Only raised with entries, so it may lag behind the snapshot.
+        // The commit index is persisted only together with entries, so it may lag behind the
+        // snapshot.
         hard_state.commit = hard_state.commit.clamp(base.0, last);
         Self {
             hard_state,
@@ -57,13 +58,13 @@ impl Log {
         self.bytes
     }
 
-    /// Where in `entries` an index is.
+    /// The position of an index in `entries`.
     fn place(&self, index: u64) -> Option<usize> {
         let place = index.checked_sub(self.base.0 + 1)?;
         usize::try_from(place).ok()
     }
 
-    /// Appends; an entry replaces one of its index and all after it.
+    /// Appends entries. Each replaces any entry with its index, and all later ones.
     pub(crate) fn append(&mut self, entries: &[Entry]) {
         for entry in entries {
             let keep = self.place(entry.index).unwrap_or(0);
@@ -83,7 +84,7 @@ impl Log {
         self.entries.iter().skip(from).cloned().collect()
     }
 
-    /// Forgets the entries up to `index`.
+    /// Discards the entries up to `index`.
     pub(crate) fn forget(&mut self, index: u64) {
         while let Some(first) = self.entries.front() {
             if first.index > index {
@@ -95,7 +96,7 @@ impl Log {
         }
     }
 
-    /// Forgets entries up to `index`, but keeps the newest `keep_bytes` of them.
+    /// Discards entries up to `index`, but keeps the newest `keep_bytes` of them.
     pub(crate) fn compact(&mut self, index: u64, keep_bytes: usize) {
         let mut excess = self.bytes.saturating_sub(keep_bytes);
         let mut upto = self.base.0;
@@ -128,7 +129,7 @@ impl Log {
         self.snapshot.is_some()
     }
 
-    /// Whether a snapshot was asked for since the last time.
+    /// Whether a snapshot was requested since the last call.
     pub(crate) fn take_wanted(&self) -> bool {
         self.wanted.take()
     }

@@ -1,14 +1,14 @@
-//! One member of the group as a state machine: facts in, effects out.
+//! One member of the Raft group, as a state machine from inputs to effects.
 //!
-//! The edge gives every [`Effect`] to the world in order and at once; what must wait for the disk
-//! is held back here until [`Input::Persisted`]. So the edge may keep many writes in flight, and
-//! whatever waits on the disk together becomes one group commit.
+//! The edge performs every [`Effect`] in order and immediately. Anything that must wait for the
+//! disk is held back here until [`Input::Persisted`]. So the edge may keep many writes in flight,
+//! and writes that wait together become one group commit.
 //!
-//! Beyond `raft`'s own `RawNode`:
+//! It adds to `raft`'s own `RawNode`:
 //! - Election timeouts come from a seed, so that a run can be repeated.
-//! - A member that just started grants no vote for one election timeout: it may have promised a
-//!   leader to (see `lease.rs`).
-//! - A member that lost what it once acknowledged says so and takes no further part.
+//! - A member that just started grants no vote for one election timeout, because it may have
+//!   promised that to a leader before the restart (see `lease.rs`).
+//! - A member that lost entries it once acknowledged reports an error and stops participating.
 
 mod apply;
 mod change;
@@ -43,30 +43,30 @@ const SNAPSHOT_TICKS: u64 = 600;
 /// The most bytes of entries in one message.
 const MESSAGE_BYTES: u64 = 1024 * 1024;
 
-/// One member of the group.
+/// One member of the Raft group.
 pub struct Member {
     config: Config,
     node: RawNode<Log>,
     members: Members,
-    /// Who votes, as of the last entry applied.
+    /// The voters as of the last entry applied.
     voters: ConfState,
     applied: u64,
     outstanding: VecDeque<Outstanding>,
     next_write: u64,
     lease: Lease,
     clock: GroupClock,
-    /// The term in which the application was told to lead.
+    /// The term for which the application received `Effect::Lead`.
     leading: Option<u64>,
-    /// The term whose leadership this member gave away.
+    /// The term whose leadership this member transferred.
     resigned: Option<u64>,
-    /// Whom the application was told to follow.
+    /// The term and leader last reported to the application in `Effect::Follow`.
     following: Option<(u64, Option<u64>)>,
     last_tick: Timestamp,
     ticks: u64,
     timeouts: Timeouts,
-    /// Entry, term, voters and members of the snapshot that the application is making.
+    /// The index, term, voters and members of the snapshot that the application is creating.
     making: Option<(u64, u64, ConfState, Members)>,
-    /// The tick at which the snapshot for others was made.
+    /// The tick at which the snapshot for lagging members was created.
     offered: u64,
     snapshot_bytes: usize,
     snapshot_index: u64,
@@ -84,27 +84,31 @@ impl std::fmt::Debug for Member {
     }
 }
 
-/// Whoever waits for its leader waits so many ticks longer than it has promised to, because the
-/// ticks of the others, and what they heard last, lie a little apart: whoever asks too early is
-/// not answered.
+/// The extra ticks that a follower waits for its leader beyond the promised timeout.
+///
+/// The members' ticks and last received heartbeats are slightly apart, and a vote request that
+/// comes too early is ignored.
 const LATE_TICKS: usize = 2;
-/// Between the turns of two followers: longer than an election takes where disks are not slow.
+/// The gap between the election timeouts of two followers. It is longer than an election takes
+/// unless disks are slow.
 const TURN_TICKS: usize = 3;
 
-/// Election timeouts; raft-rs would draw them from a generator that nobody can seed.
+/// Election timeouts. raft-rs would draw them from a generator that cannot be seeded.
 ///
-/// Followers of one leader take turns instead of drawing: else the first of them begins late, and
-/// two of them begin in the same instant now and then, split the votes and wait once more.
+/// The followers of one leader use staggered timeouts instead of random ones. Otherwise the first
+/// election starts late, and occasionally two start at the same instant, split the vote and wait
+/// again.
 #[derive(Debug)]
 struct Timeouts {
     random: Random,
-    /// Term, role and turn; anew when one of them changes.
+    /// The term, role and turn that the timeout was chosen for. It is chosen again when one of them
+    /// changes.
     of: (u64, StateRole, Option<usize>),
     ticks: usize,
 }
 
 impl Timeouts {
-    /// For a follower whose turn it is after so many others.
+    /// Sets the timeout of a follower that has `turn` other followers before it.
     fn take_turn(&mut self, election_ticks: usize, turn: usize) {
         let turn = turn.saturating_mul(TURN_TICKS);
         let latest = election_ticks.saturating_mul(2).saturating_sub(1);
@@ -120,10 +124,11 @@ impl Timeouts {
 }
 
 impl Member {
-    /// A member that starts at `now` with what its store remembers, and its first effects.
+    /// Creates a member at `now` from the state that its store recovered, and returns its initial
+    /// effects.
     ///
     /// # Errors
-    /// [`MemberError`] when the store contradicts itself.
+    /// [`MemberError`] if the store is inconsistent.
     pub fn new(
         config: Config,
         now: Timestamp,
@@ -144,7 +149,8 @@ impl Member {
         let raft_config = raft::Config {
             id: config.id,
             election_tick,
-            // Our own heartbeats carry the lease's question; raft-rs' would only double them.
+            // Our own heartbeats carry the lease request. Those of raft-rs would only duplicate
+            // them.
             heartbeat_tick: election_tick.saturating_sub(1),
             applied: base.0,
             max_size_per_msg: MESSAGE_BYTES,
@@ -187,7 +193,7 @@ impl Member {
         }
         member.settle_timeout();
         if member.is_alone() {
-            // Nobody else could object, and nobody should have to wait.
+            // A sole voter needs no other votes, so it does not wait for a timeout.
             member.campaign();
         }
         member.drain(now, &mut out);
@@ -199,17 +205,17 @@ impl Member {
         self.last_tick + self.config.tick
     }
 
-    /// The group's time at `now`: what deadlines in the log are measured by.
+    /// The group's time at `now`. Deadlines in the log are measured on this clock.
     pub fn group_time(&self, now: Timestamp) -> Timestamp {
         self.clock.at(now)
     }
 
-    /// The log says that it was `group` once, so it is not earlier.
+    /// Advances the group's clock to at least `group`, a time found in the log.
     pub fn on_past_time(&mut self, now: Timestamp, group: Timestamp) {
         self.clock.on_past(now, group);
     }
 
-    /// Takes one fact in. `now` is the machine's time at the start, monotonic from there on.
+    /// Processes one input. `now` starts at the machine's time and is monotonic from then on.
     pub fn step(&mut self, now: Timestamp, input: Input) -> Vec<Effect> {
         let mut out = Vec::new();
         if self.failed {
@@ -236,19 +242,19 @@ impl Member {
         out
     }
 
-    /// Whether this member is the only one that decides.
+    /// Whether this member is the only voter.
     fn is_alone(&self) -> bool {
         self.node.raft.prs().is_singleton() && self.node.raft.promotable()
     }
 
     fn campaign(&mut self) {
-        // Refused only while a change of the members waits to be applied; the next tick retries.
+        // Rejected only while a membership change waits to be applied. The next tick retries.
         let _ = self.node.campaign();
     }
 
     fn on_tick(&mut self, now: Timestamp) {
-        // One at a time however late: a process that was stopped must not believe that it waited
-        // for its leader all the while.
+        // Only one tick, however late it is: a process that was suspended must not count that time
+        // as waiting for its leader.
         if now < self.next_deadline() {
             return;
         }
@@ -292,16 +298,18 @@ impl Member {
         }
         let fresh = self.ticks < u64::from(self.config.election_ticks);
         match message.get_msg_type() {
-            // A member that hands its leadership over ends its own lease first.
+            // A transfer is exempt: a member that transfers its leadership ends its own lease
+            // first.
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
                 if fresh && message.context != raft::CAMPAIGN_TRANSFER =>
             {
                 return;
             }
-            // It counts nothing any more, and raft-rs would panic.
+            // A removed leader no longer counts responses, and raft-rs would panic.
             MessageType::MsgAppendResponse if self.is_leaving() => return,
             MessageType::MsgHeartbeat if message.term >= self.node.raft.term => {
-                // Never more than what we acknowledged; raft-rs would panic.
+                // The commit index never exceeds what this member acknowledged, unless entries were
+                // lost. raft-rs would panic.
                 let last = self.node.raft.raft_log.last_index();
                 if message.commit > last {
                     let had = message.commit;
@@ -313,7 +321,8 @@ impl Member {
             }
             _ => {}
         }
-        // An error means that the message was not for a member like us: ignored as if lost.
+        // An error means that the message does not apply to a member in this state. It is ignored
+        // as if lost.
         let _ = self.node.step(message);
     }
 
@@ -341,10 +350,12 @@ impl Member {
         }
     }
 
-    /// Whoever gave a term away leads in it no more, also when nobody took it: the order to take
-    /// over may still be under way, and followers vote for whoever has it whatever they promised
-    /// to a lease; and what was proposed before may still be committed, behind the back of an
-    /// application that begins anew. raft-rs would go on leading.
+    /// Steps down after a leadership transfer in this term, even if no member took over. raft-rs
+    /// would continue as the leader.
+    ///
+    /// The order to take over may still be in flight, and followers vote for its recipient
+    /// regardless of the lease. Earlier proposals may also still commit, unnoticed by an
+    /// application that has started again.
     fn step_down(&mut self) {
         let raft = &mut self.node.raft;
         let term = raft.term;
@@ -356,7 +367,7 @@ impl Member {
         }
     }
 
-    /// Tells the application whether it leads, when that changed.
+    /// Reports to the application whether it is the leader, if that changed.
     fn announce(&mut self, now: Timestamp, out: &mut Vec<Effect>) {
         self.step_down();
         let raft = &self.node.raft;
@@ -385,8 +396,8 @@ impl Member {
         }
     }
 
-    /// raft-rs draws its timeout anew whenever its role or term changes; ours replaces it. A
-    /// member's turn changes with the voters, too.
+    /// Replaces the timeout that raft-rs draws whenever its role or term changes. A member's turn
+    /// also changes with the voters.
     fn settle_timeout(&mut self) {
         let raft = &mut self.node.raft;
         let turn = (raft.state == StateRole::Follower)
@@ -411,13 +422,13 @@ impl Member {
     }
 }
 
-/// How many voters come between the leader and this one, in the order of their numbers as on a
-/// ring; `None` when either does not vote.
+/// The number of voters between the leader and `me`, with the ids ordered on a ring. `None` if
+/// either is not a voter.
 fn turn(voters: &[u64], leader: u64, me: u64) -> Option<usize> {
     if !voters.contains(&leader) || !voters.contains(&me) {
         return None;
     }
-    // How far a number lies behind the leader's, as on a clock.
+    // The distance of an id from the leader's along the ring.
     let behind = |id: u64| id.wrapping_sub(leader);
     let others = voters.iter().filter(|id| **id != leader);
     Some(others.filter(|id| behind(**id) < behind(me)).count())

@@ -1,95 +1,95 @@
-//! Who belongs to the group: numbers, addresses, and the changes to both.
+//! The membership of the group: member ids, addresses, and changes to both.
 
 use std::collections::BTreeMap;
 
 use allotment_proto::allot;
 
-/// How many removed members are remembered, so that they are told rather than ignored.
+/// How many removed members are remembered, so that they are notified rather than ignored.
 const REMOVED_KEPT: usize = 100;
 
 /// One member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberInfo {
-    /// Where the others reach it, `host:port`.
+    /// The `host:port` at which the other members reach it.
     pub address: String,
-    /// It stays a learner until somebody promotes it.
+    /// It stays a learner until it is promoted explicitly.
     pub keep_learner: bool,
 }
 
-/// All members, learners too.
+/// All members, including learners.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Members {
-    /// By number.
+    /// The members, by id.
     pub members: BTreeMap<u64, MemberInfo>,
-    /// Numbers of members that were removed lately, oldest first.
+    /// The ids of recently removed members, oldest first.
     pub removed: Vec<u64>,
 }
 
-/// A change of the members.
+/// A membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// A new member, as a learner; it becomes a voter by itself unless it is to be kept.
+    /// Adds a member as a learner. It is promoted automatically unless `keep_learner` is set.
     Add {
-        /// Its number.
+        /// The new member's id.
         id: u64,
-        /// What it is.
+        /// Its address and settings.
         info: MemberInfo,
     },
     /// A learner becomes a voter.
     Promote(u64),
-    /// A member leaves for good.
+    /// Removes a member permanently.
     Remove(u64),
-    /// A member is reached at another address.
+    /// Changes a member's address.
     Move {
-        /// Whose.
+        /// The member's id.
         id: u64,
         /// The new `host:port`.
         address: String,
     },
 }
 
-/// Why a change was refused; nothing was changed.
+/// The reason why a membership change was rejected. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// Ask the leader.
+    /// Only the leader can change the membership.
     #[error("this master does not lead")]
     NotLeader,
-    /// One at a time.
+    /// Only one change can be in progress at a time.
     #[error("another membership change is in progress; try again in a moment")]
     Busy,
     /// No such member.
     #[error("member {0:x} not found; see `allot master list`")]
     Unknown(u64),
-    /// It is there already.
+    /// The member already exists.
     #[error("member {0:x} already exists")]
     Known(u64),
-    /// It votes already.
+    /// The member is already a voter.
     #[error("member {0:x} is already a voter")]
     Voter(u64),
-    /// It would slow every write down, or stop them.
+    /// The learner lags, and as a voter would slow down or block every write.
     #[error(
         "member {id:x} has replicated {matched} of {last} entries and would delay every write as \
          a voter; wait until it has caught up"
     )]
     Behind {
-        /// Which.
+        /// The learner's id.
         id: u64,
-        /// What it has.
+        /// The last entry that it has replicated.
         matched: u64,
-        /// What there is.
+        /// The last entry in the leader's log.
         last: u64,
     },
-    /// The rest could not decide anything.
+    /// The remaining voters would have no quorum.
     #[error(
         "removing it would lose quorum: {left} voters would remain, {active} of them responding, \
          and {needed} are needed; restore the other masters first"
     )]
     Quorum {
-        /// Voters that would be left.
+        /// The number of voters that would remain.
         left: usize,
-        /// How many of them answer.
+        /// How many of them are responding.
         active: usize,
-        /// How many must.
+        /// The size of a quorum.
         needed: usize,
     },
 }
@@ -113,7 +113,7 @@ impl Change {
         }
     }
 
-    /// `None`: of a later version.
+    /// Returns `None` for a kind of change from a later version.
     pub(crate) fn from_wire(change: allot::MemberChange) -> Option<Self> {
         use allot::member_change::Kind;
         let allot::MasterMember {
@@ -164,14 +164,14 @@ impl Members {
         }
     }
 
-    /// Who is reached at `address`.
+    /// The id of the member at `address`.
     pub fn at(&self, address: &str) -> Option<u64> {
         let mut all = self.members.iter();
         all.find(|(_, member)| member.address == address)
             .map(|(id, _)| *id)
     }
 
-    /// As it is replicated.
+    /// Converts to the replicated form.
     pub fn to_wire(&self) -> allot::MasterMembers {
         let members = self.members.iter().map(|(id, member)| allot::MasterMember {
             id: *id,
@@ -184,7 +184,7 @@ impl Members {
         }
     }
 
-    /// As it was replicated.
+    /// Converts from the replicated form.
     pub fn from_wire(members: allot::MasterMembers) -> Self {
         let all = members.members.into_iter().map(|member| {
             let info = MemberInfo {

@@ -1,7 +1,7 @@
-//! Raft's messages in our own encoding, and back.
+//! Converts Raft's messages to and from our own encoding.
 //!
-//! `raft` 0.7 brings protobuf 2.28, whose parser has known faults (RUSTSEC-2024-0437). So its
-//! types are built here by hand, and its parser never sees bytes that came from outside.
+//! `raft` 0.7 depends on protobuf 2.28, whose parser has known faults (RUSTSEC-2024-0437). So its
+//! types are built here by hand, and its parser never sees external bytes.
 
 use allotment_proto::allot;
 use raft::eraftpb::{
@@ -11,22 +11,22 @@ use raft::eraftpb::{
 /// The largest message of Raft, snapshots included, in bytes.
 pub const MESSAGE_LEN_MAX: usize = 1024 * 1024 * 1024;
 
-/// Why a message was refused.
+/// The reason why a message was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     /// Not a message that one member may send to another.
     #[error("a Raft message of kind {0} must not come from another member")]
     Kind(u32),
-    /// Entries that do not follow each other.
+    /// The entries are not consecutive.
     #[error("the entries of a Raft message do not follow index {after}")]
     Entries {
-        /// What the first entry should follow.
+        /// The index that the first entry should follow.
         after: u64,
     },
     /// An entry of a kind that this version does not know.
     #[error("an entry has kind {0}, which this version does not support")]
     EntryKind(u32),
-    /// A snapshot of nothing.
+    /// The snapshot is missing or empty.
     #[error("a snapshot has no voters or no index")]
     Snapshot,
 }
@@ -145,7 +145,7 @@ pub(crate) fn message_to_wire(message: &Message) -> allot::RaftMessage {
     }
 }
 
-/// Whether a message answers one of the member that it is for.
+/// Whether a message is a response to a request from its recipient.
 pub fn is_answer(message: &allot::RaftMessage) -> bool {
     const KINDS: [MessageType; 4] = [
         MessageType::MsgAppendResponse,
@@ -169,7 +169,7 @@ pub(crate) fn message_from_wire(message: allot::RaftMessage) -> Result<Message, 
         14 => MessageType::MsgTimeoutNow,
         17 => MessageType::MsgRequestPreVote,
         18 => MessageType::MsgRequestPreVoteResponse,
-        // What a member says to itself, and proposals and reads, which are not forwarded.
+        // Local messages, and proposals and reads, which are not forwarded.
         other => return Err(WireError::Kind(other)),
     };
     let index = message.index.unwrap_or_default();

@@ -1,6 +1,8 @@
-//! Random bad nights: members that crash with torn disks, stop and wake, and a network that loses,
-//! repeats, delays and reorders. Committed entries never differ, what was acknowledged survives,
-//! two leases are never valid at once, and when the night is over the group works again.
+//! Random fault histories: members crash with torn writes or are suspended, and the network loses,
+//! duplicates, delays and reorders messages.
+//!
+//! Committed entries never differ, acknowledged entries survive, two leases are never valid at
+//! once, and the group works again when the faults stop.
 
 #![expect(
     clippy::unwrap_used,
@@ -72,7 +74,7 @@ fn somebody_leads_as_soon_as_followers_have_waited_for_a_leader_that_is_gone() {
         group.live(Night::quiet(), 40);
         let old = group.leader().unwrap();
         group.crash(old, 0, false);
-        // The election timeout, what followers wait beyond it, and both rounds of votes.
+        // The election timeout, the followers' margin beyond it, and both rounds of votes.
         group.live(Night::quiet(), 12 + 2 + 2);
         let new = group.leader();
         assert!(new.is_some_and(|new| new != old), "{seed}: {new:?}");
@@ -89,7 +91,7 @@ fn a_leader_whose_successor_hears_nothing_leads_again_only_in_another_term() {
     let old = group.leader().unwrap();
     let unheard = group.resign();
     assert!(!unheard.is_empty() && !group.has_lease(old));
-    // The group looks that no term is led twice.
+    // The harness checks that no term has two leaderships.
     group.live(Night::quiet(), 80);
     assert!(group.leader().is_some());
     group.expect_agreement();
@@ -97,7 +99,8 @@ fn a_leader_whose_successor_hears_nothing_leads_again_only_in_another_term() {
 
 #[test]
 fn an_order_to_take_over_that_comes_late_ends_no_lease() {
-    // Whenever it comes and whoever leads by then: nobody else has a lease, for the group looks.
+    // Whenever the order arrives and whichever member leads by then, the harness checks that no
+    // other member has a lease.
     for ticks in 0..60 {
         let mut group = Group::new(3, 5);
         group.live(Night::quiet(), 40);
@@ -151,7 +154,7 @@ fn a_leader_that_is_removed_goes_on_until_the_others_know_it() {
     group.live(Night::quiet(), 40);
     let old = group.leader().unwrap();
     group.remove(old);
-    // More is under way behind the removal.
+    // More proposals are in flight behind the removal.
     for _ in 0..5 {
         group.propose_anywhere();
     }

@@ -1,4 +1,4 @@
-//! What operators change of the table.
+//! Operator changes to the access table.
 
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ use allotment_types::Timestamp;
 use super::AccessChangeError;
 use super::{Access, GROUP, oidc};
 
-/// How long a token is good unless it says otherwise.
+/// The default lifetime of a token.
 const TOKEN_LIFE: Duration = Duration::from_secs(24 * 3600);
-/// The longest that one may be: what is good for ever is forgotten in some file.
+/// The maximum lifetime of a token. One that never expires ends up forgotten in some file.
 const TOKEN_LIFE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// How many tokens, principals and removed names the table holds: it is one value of the store.
 const ROWS_MAX: usize = 5000;
@@ -24,27 +24,28 @@ const ROWS_MAX: usize = 5000;
 /// The longest name of a provider's group.
 const GROUP_MAX: usize = 200;
 
-/// What the edge brings to a change: pure code has neither random numbers nor time for passwords.
+/// The inputs that the edge prepares for a change, because pure code cannot generate random numbers
+/// or spend time hashing passwords.
 #[derive(Debug, Clone, Default)]
 pub struct Fresh {
     /// The id and secret of a new token.
     pub token: (String, String),
     /// The hash of the password that was given.
     pub password: Option<String>,
-    /// A new authority, vouched for by the one that signs now.
+    /// A new CA, signed by the current one.
     pub authority: Option<AuthorityRecord>,
-    /// Who came in the clear lately.
+    /// The clients that recently connected in plaintext.
     pub clear: Vec<String>,
     /// The cluster's client secret at an OpenID provider, sealed.
     pub client_secret: Option<bytes::Bytes>,
 }
 
-/// What was done.
+/// The result of a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Done {
-    /// For people.
+    /// A message for the operator.
     pub message: String,
-    /// A token was made whose id and secret are the ones that were given.
+    /// Whether a token was created from the supplied id and secret.
     pub made_token: bool,
 }
 
@@ -65,10 +66,10 @@ fn read(rights: &[String]) -> Result<Vec<String>, AccessChangeError> {
 }
 
 impl Access {
-    /// Changes the table as `by` asks, or not at all.
+    /// Applies a change requested by `by`, atomically.
     ///
     /// # Errors
-    /// Why it makes no sense, and what to do.
+    /// The reason why the change is invalid, and how to fix it.
     pub fn change(
         &mut self,
         change: Change,
@@ -139,7 +140,7 @@ impl Access {
                 let authority = fresh.authority.ok_or(AccessChangeError::MissingNewCa)?;
                 let id = authority.id.clone();
                 self.table.authorities.insert(0, authority);
-                // Their fingerprint is the old one's.
+                // Existing tokens carry the old CA's fingerprint.
                 let n_tokens = std::mem::take(&mut self.table.tokens).len();
                 Ok(Done::new(format!(
                     "CA {id} now signs all new certificates, and {n_tokens} join tokens were \
@@ -150,7 +151,7 @@ impl Access {
             }
             Change::Retire(id) | Change::ForceRetire(id) => self.retire(&id),
             Change::ForgetHolder(name) => self.forget_holder(&name).map(Done::new),
-            // It changes nothing: whoever has the key answers.
+            // This changes nothing in the table; the holder of the CA key answers it.
             Change::RequestCertificate(_) => Err(AccessChangeError::MissingSigningRequest),
             Change::Certify(certify) => {
                 let signs = self.table.authorities.first_mut();
@@ -222,7 +223,7 @@ impl Access {
             self.table.removed.retain(|removed| removed != name);
         }
         let (id, secret) = fresh.token;
-        // A person copies it once; a machine's is used by many.
+        // A person redeems a token once; a machine token is shared by many machines.
         let single = matches!(kind, Kind::User | Kind::Program) || make.name.is_some();
         self.table.tokens.push(TokenRecord {
             id,
@@ -243,11 +244,11 @@ impl Access {
         })
     }
 
-    /// Something else that runs on a master's machine comes with that one's token: an agent, or one of
-    /// the frameworks; whether the table has changed.
+    /// Lets an agent or a built-in framework on a master's machine enroll with that master's token.
+    /// Returns whether the table changed.
     ///
     /// # Errors
-    /// The token is none for masters, or a person shows it.
+    /// The token is not a master token, or a user presents it.
     pub fn with_master(
         &mut self,
         made: Kind,
@@ -274,7 +275,7 @@ impl Access {
         Ok(self.table.principals != before)
     }
 
-    /// Notes who somebody is to be. One who is there keeps his rights, and gets these.
+    /// Adds a principal. An existing one keeps its permissions and gains these.
     fn know(
         &mut self,
         kind: Kind,
@@ -382,7 +383,7 @@ impl Access {
             (revoked.generation, revoked.at) = (revoked.generation.saturating_add(1), seconds);
         }
         if !was_there && !self.table.removed.contains(&name) {
-            // The certificate of an agent: nobody counts them.
+            // This is an agent's certificate; agents are not listed as principals.
             if self.table.removed.len() >= ROWS_MAX {
                 self.table.removed.remove(0);
             }
@@ -393,7 +394,7 @@ impl Access {
         )))
     }
 
-    /// Somebody must be able to take the last change back.
+    /// Checks that an administrator remains, so that the last change can be undone.
     fn keep_an_administrator(&self) -> Result<(), AccessChangeError> {
         let all = Grant::Do(
             allotment_security::Right::Administer,
@@ -443,7 +444,7 @@ fn full() -> AccessChangeError {
     AccessChangeError::TableFull { limit: ROWS_MAX }
 }
 
-/// The group of an OpenID provider that somebody means.
+/// The OpenID group that a principal name refers to, if any.
 fn group_of(name: &str) -> Option<&str> {
     name.strip_prefix(GROUP)?.strip_prefix(':')
 }

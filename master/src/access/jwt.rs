@@ -30,7 +30,7 @@ pub enum KeySetError {
     Unusable,
 }
 
-/// What a valid token says.
+/// The claims of a valid token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Claims {
     /// The value of the provider's name claim.

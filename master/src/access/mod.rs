@@ -1,14 +1,14 @@
-//! Who belongs to the cluster and what he may do: the table in the registry, and every change of it.
+//! Access control: the table of principals and permissions in the registry, and all changes to it.
 //!
-//! - this file: who somebody is, by what he shows. [`change`]: what operators change.
+//! - this file: authenticates callers by their credentials. [`change`]: changes by operators.
 //! - [`rotation`]: the holders of certificates of an old CA.
 //! - [`oidc`]: OpenID providers and login sessions. [`jwt`], `signatures`: their tokens.
 //! - `teams`: teams and their members. `machines`: the agents of pools.
 //! - [`keys`]: access keys for AWS clients.
 //!
-//! Pure: random numbers, the time and whether a password is right come from outside. The table is
-//! one value of the store, in a namespace that frameworks cannot reach, so that masters of earlier
-//! versions carry it along.
+//! This module is pure: random numbers, the time and password verification come from the caller.
+//! The table is one value of the store, in a namespace that frameworks cannot access, so that
+//! masters of earlier versions replicate it too.
 
 pub mod change;
 mod error;
@@ -33,23 +33,23 @@ use prost::Message as _;
 
 pub use error::AccessChangeError;
 
-/// Where the table stands in the store.
+/// The store namespace of the table.
 pub const NAMESPACE: &str = "allotment/access";
-/// Where secrets are in the store.
+/// The store namespace of secrets.
 pub const SECRETS_NAMESPACE: &str = "allotment/secrets";
 /// The table's key.
 pub const KEY: &str = "table";
-/// Whose certificate every master keeps in its data folder: whoever can read that rules the cluster
-/// anyway.
+/// The built-in administrator. Every master keeps this user's certificate in its data directory,
+/// since read access to that directory gives full control anyway.
 pub const ADMIN: &str = "admin";
 
-/// The kind of a principal that is a group of an OpenID provider, and what its name begins with.
+/// The principal kind of an OpenID provider's group, and the prefix of its name.
 pub const GROUP: &str = "group";
 
-/// The most namespaces with an owner.
+/// The maximum number of owned namespaces.
 const NAMESPACES_MAX: usize = 1000;
 
-/// The table. Empty: the cluster is not secured, and everybody may do everything.
+/// The access table. If it is empty, the cluster is not secured and every caller has full access.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Access {
     table: AccessTable,
@@ -63,7 +63,7 @@ fn everything() -> Vec<Grant> {
 }
 
 fn grants(rights: &[String]) -> Vec<Grant> {
-    // Only what was read is written there.
+    // Only permissions that parsed successfully are ever stored.
     rights
         .iter()
         .filter_map(|right| right.parse().ok())
@@ -71,22 +71,22 @@ fn grants(rights: &[String]) -> Vec<Grant> {
 }
 
 impl Access {
-    /// As the store has it.
+    /// Decodes the table from its stored form.
     ///
     /// # Errors
-    /// It is damaged, or of a later version that says what this one cannot read.
+    /// The value is corrupt, or a later version wrote something that this one cannot read.
     pub fn decode(value: Bytes) -> Result<Self, prost::DecodeError> {
         let table = AccessTable::decode(value)?;
         Ok(Self { table })
     }
 
-    /// For the store.
+    /// Encodes the table for the store.
     pub fn encode(&self) -> Bytes {
         self.table.encode_to_vec().into()
     }
 
-    /// The first table of a cluster that gets an authority. Its user [`ADMIN`] may do everything, and
-    /// so may whoever does not say who he is, if that is how it was before.
+    /// The initial table of a cluster that gets a CA. The user [`ADMIN`] has all permissions, and
+    /// with `takes_anybody` so do unauthenticated callers.
     pub fn begin(authority: AuthorityRecord, takes_anybody: bool) -> Self {
         let made_at = authority.made_at;
         let all: Vec<String> = everything().iter().map(ToString::to_string).collect();
@@ -115,12 +115,12 @@ impl Access {
         }
     }
 
-    /// Whether rights are looked at.
+    /// Whether permissions are enforced.
     pub fn is_secured(&self) -> bool {
         !self.table.authorities.is_empty()
     }
 
-    /// Whether whoever does not say who he is may still do everything.
+    /// Whether unauthenticated callers still have full access.
     pub fn takes_anybody(&self) -> bool {
         !self.is_secured()
             || self
@@ -128,20 +128,20 @@ impl Access {
                 .can(Right::Administer, allotment_security::Object::Cluster)
     }
 
-    /// The authorities, the one that signs first.
+    /// The trusted CAs, starting with the one that signs.
     pub fn authorities(&self) -> &[AuthorityRecord] {
         &self.table.authorities
     }
 
-    /// What leads from a certificate that the first authority signed to the others, and to those of an
-    /// operator that vouch for them.
+    /// The intermediate certificates that chain a certificate of the signing CA to the other CAs,
+    /// and to any external CA that signed them.
     pub fn intermediates(&self) -> Vec<Bytes> {
         let authorities = self.table.authorities.iter();
         let others = authorities.flat_map(|a| a.vouched.iter().chain(&a.certified));
         others.cloned().collect()
     }
 
-    /// Whoever does not say who he is.
+    /// The caller for unauthenticated requests.
     pub fn anonymous(&self) -> Caller {
         if !self.is_secured() {
             return Caller::anybody();
@@ -155,10 +155,10 @@ impl Access {
         all.find(|principal| principal.name == name)
     }
 
-    /// Somebody whose certificate is good.
+    /// The caller identified by a valid certificate.
     ///
     /// # Errors
-    /// He was removed since.
+    /// The principal has since been removed.
     pub fn certified(&self, identity: &Identity) -> Result<Caller, Denied> {
         if let (Kind::User, Some(id)) = (identity.kind, identity.name.strip_prefix(oidc::SESSION)) {
             return self.by_session(id);
@@ -200,7 +200,8 @@ impl Access {
         certificate_name(principal, self.generation(principal))
     }
 
-    /// Somebody by the random token that was made for him; as a password it comes with his name.
+    /// The caller identified by a bearer token. When the token is used as a password, `name` must
+    /// match too.
     pub fn by_token(&self, name: Option<&str>, token: &str) -> Option<Caller> {
         let mut all = self.table.principals.iter();
         let found = all.find(|principal| {
@@ -210,22 +211,23 @@ impl Access {
         self.named(&found.name)
     }
 
-    /// The hash of somebody's password.
+    /// The password hash of a principal.
     pub fn password_of(&self, name: &str) -> Option<&str> {
         self.principal(name)?.password.as_deref()
     }
 
-    /// A user or a program who proved that he is that in some other way.
+    /// The caller for a user or service account that has authenticated in some other way.
     pub fn named(&self, name: &str) -> Option<Caller> {
         let found = self.principal(name)?;
         let kind = found.kind.parse().ok()?;
         Some(Caller::new(kind, name, grants(&found.rights)))
     }
 
-    /// What somebody becomes who shows this token, and whether the table has changed by it.
+    /// Redeems a join token. Returns the kind and name that it grants, and whether the table
+    /// changed.
     ///
     /// # Errors
-    /// The token is worth nothing; the same sentence for all who have no right to know more.
+    /// The token is invalid. An unknown id and a wrong secret give the same message.
     pub fn redeem(
         &mut self,
         id: &str,
@@ -260,10 +262,10 @@ impl Access {
         }
     }
 
-    /// Whose a namespace of the store is.
+    /// Whether the caller owns a store namespace. `false` means that it has no owner yet.
     ///
     /// # Errors
-    /// It is another's.
+    /// It belongs to, or is reserved for, another principal, or the namespace limit is reached.
     pub fn owns(&self, caller: &Caller, namespace: &str) -> Result<bool, Denied> {
         if caller.can(Right::Administer, allotment_security::Object::Cluster) {
             return Ok(true);
@@ -299,23 +301,23 @@ impl Access {
             && !caller.can(Right::Run, allotment_security::Object::Cluster)
     }
 
-    /// From now on a namespace is this caller's.
+    /// Records the caller as the owner of a namespace.
     pub fn own(&mut self, caller: &Caller, namespace: &str) {
         let name = caller.name().unwrap_or(ANONYMOUS).to_owned();
         self.table.namespaces.insert(namespace.to_owned(), name);
     }
 
-    /// The tokens that are good at this moment or were lately.
+    /// The join tokens that are valid or expired recently.
     pub fn tokens(&self) -> &[TokenRecord] {
         &self.table.tokens
     }
 
-    /// Everybody with rights.
+    /// All principals.
     pub fn principals(&self) -> &[PrincipalRecord] {
         &self.table.principals
     }
 
-    /// Names of certificates that are worth nothing.
+    /// The names whose certificates are revoked.
     pub fn removed(&self) -> BTreeSet<&str> {
         self.table.removed.iter().map(String::as_str).collect()
     }

@@ -83,7 +83,7 @@ impl Issued {
     }
 }
 
-/// What the leader knows about certificates, apart from the table.
+/// The leader's information about certificates, apart from the table.
 #[derive(Debug, Default)]
 pub struct Census {
     /// All records.
@@ -115,7 +115,8 @@ impl Access {
         &self.table.locked_out
     }
 
-    /// Who has, or may have, a certificate of a CA that is trusted but no longer signs.
+    /// The principals that have, or may have, a certificate of a CA that is trusted but no longer
+    /// signs.
     pub fn holders(&self, census: &Census) -> Vec<HolderView> {
         let old = self.authorities().get(1..).unwrap_or_default();
         if old.is_empty() {

@@ -71,7 +71,7 @@ fn everybody_goes_on_until_proof_is_required() {
     change(&mut access, Change::Require(RequireProof { force })).unwrap();
     assert!(!access.takes_anybody());
     assert!(!access.anonymous().can(Right::View, Object::Something));
-    // It is the same after it was written down.
+    // The table survives encoding and decoding.
     assert_eq!(Access::decode(access.encode()).unwrap(), access);
 }
 
@@ -132,7 +132,7 @@ fn rights_follow_the_table_and_not_the_certificate() {
     change(&mut access, Change::Remove("alice".to_owned())).unwrap();
     let gone = access.certified(&alice).unwrap_err().to_string();
     assert!(gone.contains("allot user add"), "{gone}");
-    // A program of that name is somebody else.
+    // A service account with that name is a different principal.
     change(&mut access, token("program", Some("alice"), &["run"])).unwrap();
     assert!(access.certified(&alice).is_err());
 }
@@ -201,7 +201,7 @@ fn a_namespace_is_whose_it_was_first() {
     assert!(access.owns(&jobs, "state").is_err());
 }
 
-/// A provider that signs what it is told.
+/// An OpenID provider that signs any given claims.
 struct Provider {
     key: EcdsaKeyPair,
 }
@@ -391,7 +391,7 @@ fn a_group_of_a_provider_brings_its_rights_to_everybody_in_it() {
     assert_eq!(may(&access, &carol, "ops"), Ok(false));
     assert!(may(&access, &token("dave", r#""groups":["cms"]"#), "eng").is_err());
 
-    // Who has rights of his own has both.
+    // A user with personal permissions also gets the group's.
     change(
         &mut access,
         super::tests::token("user", Some("carol"), &["run:ops"]),
@@ -400,7 +400,8 @@ fn a_group_of_a_provider_brings_its_rights_to_everybody_in_it() {
     assert_eq!(may(&access, &carol, "eng"), Ok(true));
     assert_eq!(may(&access, &carol, "ops"), Ok(true));
 
-    // A program's name is no person's, and a group neither logs in nor has a password.
+    // A user cannot take a service account's name, and a group can neither log in nor have a
+    // password.
     change(
         &mut access,
         super::tests::token("program", Some("web"), &["run"]),

@@ -1,26 +1,28 @@
-//! Which SUBSCRIBE of a framework, or registration of an agent, is the newest: what says so, and
-//! what that means for one that comes late. Mesos lets the last one that arrives win.
+//! Detects stale SUBSCRIBE calls and agent registrations by their attempt numbers. In Mesos the
+//! last one to arrive always wins.
 //!
-//! Soft state: a stream belongs to one leadership, and a new one begins with nobody connected.
+//! This is soft state: a stream belongs to one leadership term, and a new term starts without
+//! connections.
 
 use std::collections::VecDeque;
 
 use allotment_proto::allot::Attempt;
 
-/// How many processes that gave way are remembered. More of them than these, all dead with their
-/// first word still on its way, would take somebody who starts and kills processes of one framework
-/// within the life of a dead connection.
+/// The number of replaced processes that are remembered.
+///
+/// To exceed it, more processes of one framework would have to be started and killed, each with its
+/// first message still in flight, within the lifetime of a dead connection.
 const REPLACED_KEPT: usize = 8;
 
-/// Why one does not take over.
+/// The reason why an attempt is rejected as stale.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Late {
-    /// The same process has come again since.
+    /// The same process has made a newer attempt.
     Older {
-        /// The number of the newest.
+        /// The number of the newest attempt.
         newest: u64,
     },
-    /// Another process has taken over and is there.
+    /// Another process has taken over and is connected.
     Replaced,
 }
 
@@ -28,21 +30,21 @@ pub(super) enum Late {
 #[derive(Debug, Default)]
 pub(super) struct Attempts {
     newest: Option<Attempt>,
-    /// Processes that another has taken over from, the latest last.
+    /// The processes that were replaced, oldest first.
     replaced: VecDeque<u64>,
 }
 
 impl Attempts {
-    /// Whether the latest one is of this process.
+    /// Whether the newest attempt came from this process.
     pub(super) fn is_of(&self, process: u64) -> bool {
         self.newest.is_some_and(|newest| newest.process == process)
     }
 
-    /// Whether this one may take over. A process that gave way may not while its place is `taken`.
+    /// Checks whether this attempt may take over. A replaced process may not while `taken` is true.
     ///
     /// # Errors
-    /// [`Late`]. Never for one that says nothing of itself, as those of Mesos: the last one that
-    /// arrives wins.
+    /// [`Late`]. A caller without attempt information, such as a Mesos client, is never rejected:
+    /// the last one to arrive wins.
     pub(super) fn check(&self, attempt: Option<&Attempt>, taken: bool) -> Result<(), Late> {
         let Some(attempt) = attempt else {
             return Ok(());
@@ -63,7 +65,7 @@ impl Attempts {
         Ok(())
     }
 
-    /// This one has taken over.
+    /// Records that this attempt has taken over.
     pub(super) fn take(&mut self, attempt: Option<Attempt>) {
         let process = attempt.map(|attempt| attempt.process);
         let before = std::mem::replace(&mut self.newest, attempt);

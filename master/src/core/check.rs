@@ -1,4 +1,4 @@
-//! The invariants, re-derived from scratch; tests and the simulator ask after every step.
+//! The invariants, derived from scratch. Tests and the simulator check them after every step.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,12 +11,13 @@ use super::agents::executors::Executor;
 use super::tally::Tally;
 
 impl Core {
-    /// Whether the books are right: on every agent, offered + allocated + free is exactly what
-    /// it has; every index agrees with what it indexes; the allocation module agrees on who
-    /// holds how much. Costs as much as a look at everything.
+    /// Checks that the state is consistent. This scans the whole state.
+    ///
+    /// On every agent, offered + allocated + free must equal its total. Every index must match the
+    /// data it indexes, and the allocation module must agree on all allocations.
     ///
     /// # Errors
-    /// A sentence about the first thing found wrong.
+    /// A description of the first violation.
     pub fn check(&self) -> Result<(), CoreInvariantError> {
         self.check_agents(self.agents.iter())?;
         self.check_frameworks()?;
@@ -26,10 +27,10 @@ impl Core {
         self.check_limits()
     }
 
-    /// The same for these agents alone, and for what was offered last.
+    /// Checks only these agents and the most recent offers.
     ///
     /// # Errors
-    /// A sentence about the first thing found wrong.
+    /// A description of the first violation.
     pub fn check_some(&self, agents: &BTreeSet<AgentId>) -> Result<(), CoreInvariantError> {
         let some = || agents.iter().filter_map(|id| self.agents.get_key_value(id));
         self.check_agents(some())?;
@@ -45,7 +46,7 @@ impl Core {
             let mut rest = agent.capacity();
             let mut allocated = Resources::EMPTY;
             let mut offered = Resources::EMPTY;
-            // Of shared volumes everybody may hold a copy, and they stay.
+            // Any number of holders may have a copy of a shared volume, so it is not subtracted.
             let mut take = |what: String, held: &Resources| {
                 if !rest.contains(held) {
                     return Err(CoreInvariantError::Overcommitted {
@@ -248,8 +249,8 @@ impl Core {
         Ok(())
     }
 
-    /// Whether the allocation module's books of every agent are the master's: who holds what,
-    /// and what is left.
+    /// Checks that the allocation module and the master agree on each agent's allocations and free
+    /// resources.
     fn check_allocator<'a>(
         &self,
         agents: impl Iterator<Item = (&'a AgentId, &'a Agent)>,
@@ -305,8 +306,8 @@ impl Core {
         Ok(())
     }
 
-    /// What the last step offered took no role beyond its limit. More may be used than a limit
-    /// allows: it was before the limit was set, or came back with an agent.
+    /// Checks that the last step's offers took no role over its limit. Usage may still exceed a
+    /// limit if it predates the limit or returned with a re-registering agent.
     fn check_limits(&self) -> Result<(), CoreInvariantError> {
         for (role, quota) in &self.shares.quotas {
             let consumed = self.allocator.consumed(role);

@@ -1,6 +1,6 @@
-//! Where everything goes that reaches the core: one `match` for each kind, and no decision.
+//! Routes everything that reaches the core, with one `match` per kind of input and no logic.
 //!
-//! A comment names the file that takes the lines below it.
+//! Each comment names the file that handles the arms below it.
 
 use allotment_proto::allot::agent_message::Message as Said;
 use allotment_proto::scheduler;
@@ -14,25 +14,25 @@ use super::offers::inverse;
 use super::timers::Timer;
 
 impl Core {
-    /// Every input.
+    /// Routes an input.
     pub(super) fn on_input(&mut self, input: Input) {
         match input {
-            // Below: `on_timer`, and what has deadlines of its own.
+            // See `on_timer` below, and the components that have their own deadlines.
             Input::Tick => self.on_tick(),
             // frameworks/subscribe.rs
             Input::FrameworkOpened { conn } => self.on_framework_opened(conn),
-            // frameworks/calls.rs finds who calls; then `on_call` below.
+            // frameworks/calls.rs identifies the caller, then calls `on_call` below.
             Input::FrameworkCall { conn, call } => self.on_framework_call(conn, call),
             // frameworks/removal.rs
             Input::FrameworkClosed { conn } => self.on_framework_closed(conn),
             // agents/liveness.rs
             Input::AgentOpened { conn } => self.on_agent_opened(conn),
             Input::AgentClosed { conn } => self.on_agent_closed(conn),
-            // agents/register.rs finds who speaks; then `on_said` below.
+            // agents/register.rs identifies the sender, then calls `on_said` below.
             Input::AgentMessage { conn, message } => self.on_agent_message(conn, message),
             // network/
             Input::Masters { addresses } => self.network.on_masters(&addresses),
-            // Below: people, and frameworks' stores.
+            // See below: requests from operators and store clients.
             Input::Request { id, request } => {
                 let reply = self.on_request(request);
                 self.out.reply(id, reply);
@@ -40,14 +40,14 @@ impl Core {
         }
     }
 
-    /// Messages of registered agents.
+    /// Routes a message of a registered agent.
     pub(super) fn on_said(&mut self, conn: ConnId, agent: &AgentId, said: Said) {
         match said {
             // tasks/updates.rs
             Said::Update(update) => self.on_status_update(conn, agent, update),
             // routing/accounting.rs
             Said::Usage(report) => self.on_usage_report(conn, agent, report),
-            // That it was heard is noted by now.
+            // The agent's liveness has already been recorded.
             Said::Pong(pong) => self.on_pong(agent, pong.sequence),
             // network/
             Said::Network(report) => self.update_network(|network, cluster| {
@@ -77,7 +77,7 @@ impl Core {
         }
     }
 
-    /// Calls of subscribed frameworks; an error is why one is refused.
+    /// Routes a call of a subscribed framework. An error is the reason for rejecting it.
     pub(super) fn on_call(
         &mut self,
         conn: ConnId,
@@ -170,7 +170,7 @@ impl Core {
         Ok(())
     }
 
-    /// Requests of operators, of pages and of frameworks' stores.
+    /// Routes a request from an operator, the web UI or a store client.
     fn on_request(&mut self, request: Request) -> Result<Reply, Refusal> {
         let done = |()| Reply::Done;
         let agent = |view| Reply::Agent(Box::new(view));
@@ -252,7 +252,7 @@ impl Core {
         }
     }
 
-    /// Time has passed: everything that is due, then a round if one is.
+    /// Runs all due timers, then an allocation round if one is due.
     fn on_tick(&mut self) {
         while let Some(timer) = self.timers.pop_due(self.out.now) {
             self.on_timer(timer);
@@ -279,7 +279,7 @@ impl Core {
             Timer::AgentForgotten(id) => self.on_agent_forgotten(&id),
             // agents/detection.rs
             Timer::ReviewAgents => self.on_review_agents(),
-            // agents/answers.rs
+            // agents/responsiveness.rs
             Timer::Answer(conn, at) => self.on_answer_due(conn, at),
             // routing/accounting.rs
             Timer::UsageCommit => self.commit_usage(),

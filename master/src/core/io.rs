@@ -1,4 +1,4 @@
-//! What the core is told and what it asks: the closed enums between it and the edge.
+//! The core's inputs and effects: the closed enums between it and the edge.
 
 use std::sync::Arc;
 
@@ -8,15 +8,15 @@ use allotment_types::{AgentId, FrameworkId};
 use super::registry::{StoreRecord, StoredEntry};
 use super::state::{Change, FrameworkRow, State, StateQuery};
 
-/// One connection of a framework or an agent; the edge never gives a number twice.
+/// Identifies a connection of a framework or an agent. The edge never reuses a number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnId(pub u64);
 
-/// One request that awaits its reply; the edge never gives a number twice.
+/// Identifies a request that awaits its reply. The edge never reuses a number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
-/// A fact that arrives.
+/// An input to the core.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Input {
     /// Time has passed; see [`super::Core::next_deadline`].
@@ -26,11 +26,11 @@ pub enum Input {
         /// Its connection.
         conn: ConnId,
     },
-    /// A framework said something.
+    /// A framework sent a call.
     FrameworkCall {
         /// Its connection.
         conn: ConnId,
-        /// What it said.
+        /// The call.
         call: scheduler::Call,
     },
     /// A framework's stream ended.
@@ -43,11 +43,11 @@ pub enum Input {
         /// Its connection.
         conn: ConnId,
     },
-    /// An agent said something.
+    /// An agent sent a message.
     AgentMessage {
         /// Its connection.
         conn: ConnId,
-        /// What it said.
+        /// The message.
         message: allot::AgentMessage,
     },
     /// An agent's stream ended.
@@ -60,16 +60,16 @@ pub enum Input {
         /// The `host:port` of each.
         addresses: Vec<String>,
     },
-    /// An operator or a store client asks.
+    /// An operator or a store client sent a request.
     Request {
-        /// Whom to reply to.
+        /// The id to reply to.
         id: RequestId,
-        /// What is asked.
+        /// The request.
         request: Request,
     },
 }
 
-/// Something to do, after the records of the same step are durable.
+/// An action for the edge to perform once the records of the same step are durable.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
     /// Send an event to a framework.
@@ -79,11 +79,11 @@ pub enum Effect {
         /// The event.
         event: Box<scheduler::Event>,
     },
-    /// End a framework's stream, after what was sent to it.
+    /// Close a framework's stream after delivering its queued events.
     CloseFramework {
         /// Its connection.
         conn: ConnId,
-        /// Why, for the peer.
+        /// The reason, which is sent to the peer.
         reason: String,
     },
     /// Send a message to an agent.
@@ -93,32 +93,32 @@ pub enum Effect {
         /// The message.
         message: allot::MasterMessage,
     },
-    /// End an agent's stream, after what was sent to it.
+    /// Close an agent's stream after delivering its queued messages.
     CloseAgent {
         /// Its connection.
         conn: ConnId,
-        /// Why, for the peer.
+        /// The reason, which is sent to the peer.
         reason: String,
     },
     /// Answer a request.
     Reply {
-        /// Whose request.
+        /// The request being answered.
         to: RequestId,
         /// The answer.
         reply: Result<Reply, Refusal>,
     },
-    /// Show an event to everyone who watches.
+    /// Publish an event to all watchers.
     Publish(Arc<allot::ClusterEvent>),
-    /// Show a commit to the store to everyone who watches keys of it.
+    /// Publish a store commit to the watchers of its keys.
     StoreChanged(Arc<StoreRecord>),
     /// Send a change to the observers; see [`Request::Observe`].
     Changed(Arc<Change>),
 }
 
-/// What operators and store clients ask.
+/// A request from an operator or a store client.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Request {
-    /// The cluster in numbers.
+    /// The cluster's summary figures.
     GetCluster,
     /// Every agent.
     ListAgents,
@@ -136,7 +136,7 @@ pub enum Request {
     GetNetwork(allot::GetNetworkRequest),
     /// Kill a task.
     KillTask(allot::KillTaskRequest),
-    /// Remove a framework for good.
+    /// Remove a framework permanently.
     RemoveFramework(allot::RemoveFrameworkRequest),
     /// Removes an agent that is gone.
     RemoveAgent(allot::RemoveAgentRequest),
@@ -144,7 +144,7 @@ pub enum Request {
     SetWeight(allot::SetWeightRequest),
     /// Set or remove the quota of a role.
     SetQuota(allot::SetQuotaRequest),
-    /// What waits, and why.
+    /// The waiting tasks, and why they wait.
     GetDemand,
     /// Publish the agent pools, and report the demand for them.
     SyncPools(Box<allot::SyncPoolsRequest>),
@@ -152,13 +152,13 @@ pub enum Request {
     SetPreemption(allot::SetPreemptionRequest),
     /// Deactivate, drain or activate an agent.
     SetAgent(allot::SetAgentRequest),
-    /// Plan or cancel an agent's absence.
+    /// Schedule or cancel an agent's maintenance window.
     SetMaintenance(allot::SetMaintenanceRequest),
     /// Reserve resources of an agent.
     Reserve(allot::ReserveRequest),
     /// End reservations on an agent.
     Unreserve(allot::ReserveRequest),
-    /// Why things stand as they do.
+    /// Explain the state of a framework, role, agent or task.
     Why(allot::WhyRequest),
     /// The recent events; from then on the edge forwards every [`Effect::Publish`].
     Events(allot::EventsRequest),
@@ -166,12 +166,12 @@ pub enum Request {
     StoreCommit(allot::StoreCommitRequest),
     /// Read the key-value store.
     StoreList(allot::StoreListRequest),
-    /// What a watcher begins with; the edge shows it every [`Effect::StoreChanged`] that it
-    /// performs after the reply.
+    /// The initial entries for a watcher. After the reply, the edge forwards every
+    /// [`Effect::StoreChanged`] to it.
     StoreWatch(allot::StoreWatchRequest),
     /// Numbers for `/metrics`.
     Metrics,
-    /// Rows for a page.
+    /// Rows for the web UI.
     Survey(super::rows::Survey),
     /// One page of the cluster's state.
     State(StateQuery),
@@ -192,7 +192,7 @@ pub enum Request {
 /// The answer to a [`Request`].
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reply {
-    /// What waits, and the preemption setting.
+    /// The waiting tasks and the preemption setting.
     Demand(allot::DemandView),
     /// To [`Request::SyncPools`].
     Pools(allot::SyncPoolsResponse),
@@ -210,7 +210,7 @@ pub enum Reply {
     Usage(Box<super::accounting::Selection>),
     /// To [`Request::GetNetwork`].
     Network(Box<allot::NetworkView>),
-    /// To requests that only act.
+    /// To requests that return no data.
     Done,
     /// To requests that change a role.
     Role(Box<allot::RoleView>),
@@ -220,7 +220,7 @@ pub enum Reply {
     Agent(Box<allot::AgentView>),
     /// To [`Request::Why`].
     Why(allot::WhyResponse),
-    /// To [`Request::Events`]: the past to show first.
+    /// To [`Request::Events`]: the past events to send first.
     Events(Vec<Arc<allot::ClusterEvent>>),
     /// To [`Request::StoreCommit`]: the version of every key written.
     Committed(u64),
@@ -230,7 +230,7 @@ pub enum Reply {
     Watched {
         /// In key order.
         entries: Vec<(Arc<str>, StoredEntry)>,
-        /// Of the latest commit.
+        /// The version of the latest commit.
         version: u64,
     },
     /// To [`Request::Metrics`].
@@ -251,13 +251,13 @@ pub enum Reply {
 /// Why a request was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// There is no such thing.
+    /// The named object does not exist.
     #[error("{0}")]
     NotFound(String),
-    /// The request makes no sense.
+    /// The request is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// It contradicts how things stand.
+    /// The request conflicts with the current state.
     #[error("{0}")]
     Precondition(String),
     /// A key of the store is not at the version that was expected.

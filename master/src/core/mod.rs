@@ -77,7 +77,7 @@ pub(crate) use views::activity::ActivityCounts;
 pub use views::metrics::{Counters, Metrics, NetworkMetrics};
 pub use views::rows;
 
-/// How long a new connection may take to say who it is.
+/// How long a new connection may take to subscribe or register.
 const FIRST_WORD: Duration = Duration::from_secs(15);
 
 /// How many removed frameworks are remembered with their tasks (Mesos: 50).
@@ -86,10 +86,11 @@ const COMPLETED_KEPT: usize = 50;
 /// How many ids of removed frameworks are barred from subscribing again.
 const TOMBSTONES_KEPT: usize = 1000;
 
-/// What the core must know of its surroundings; see [`super::Config`] for the meaning.
+/// The core's configuration; see [`super::Config`] for the meaning of each setting.
 #[derive(Debug, Clone, PartialEq)]
 pub struct CoreConfig {
-    /// As frameworks hear it; its `id` names this run of the master and begins every id it gives.
+    /// The master's description, as sent to frameworks. Its `id` identifies this run of the master
+    /// and prefixes every id that it assigns.
     pub info: mesos::MasterInfo,
     /// The time between two heartbeats to a framework.
     pub heartbeat_interval: Duration,
@@ -101,19 +102,20 @@ pub struct CoreConfig {
     pub agent_timeout: Duration,
     /// How suspect agents are handled.
     pub detection: Detection,
-    /// How long an offer stands.
+    /// How long an offer stays valid.
     pub offer_timeout: Duration,
-    /// The least time between two rounds.
+    /// The minimum time between two rounds.
     pub allocation_coalesce: Duration,
-    /// The most time between two rounds.
+    /// The maximum time between two rounds.
     pub allocation_interval: Duration,
-    /// How long a role may lack what it is guaranteed before others give it back; `None`: for ever.
+    /// How long a role may stay below its guarantee before preemption starts. `None` disables
+    /// preemption.
     pub preempt_after: Option<Duration>,
     /// Virtual IP ranges and the tunnel's port.
     pub network: NetworkConfig,
 }
 
-/// A framework that is gone, with the tasks it ran.
+/// A removed framework, with the tasks it ran.
 #[derive(Debug)]
 struct Completed {
     id: FrameworkId,
@@ -147,12 +149,12 @@ pub struct Core {
     n_observers: usize,
     demand: Demand,
     shares: Shares,
-    /// Set while nothing is offered after a restart.
+    /// Set while offers are paused after a restart.
     recovery: Option<Recovery>,
     store: Store,
     accounting: accounting::Accounting,
     completed: VecDeque<Completed>,
-    /// What the tasks that ended last took, oldest first.
+    /// The resource usage of recently ended tasks, oldest first.
     runs: VecDeque<rows::Run>,
     /// Ids that may not subscribe again, oldest first.
     tombstones: VecDeque<FrameworkId>,
@@ -162,7 +164,7 @@ pub struct Core {
 }
 
 impl Core {
-    /// A master that starts at `now` with what an earlier one left in the registry.
+    /// Creates a master that starts at `now` and recovers its state from the registry.
     pub fn new(
         config: CoreConfig,
         now: Timestamp,
@@ -259,15 +261,16 @@ impl Core {
     }
 
     fn recover_framework(&mut self, id: FrameworkId, record: registry::FrameworkRecord) {
-        // It was valid when it was written; one that no longer is must subscribe anew.
+        // The record was valid when it was written. If it no longer is, the framework must
+        // subscribe again.
         let Ok(checked) = Checked::new(&record.info) else {
             return;
         };
         let now = self.out.now;
-        // A clock that was set back since must not make it wait longer than it may.
+        // If the clock was set back since, that must not extend the failover timeout.
         let since = record.disconnected_since.map_or(now, Timestamp::from_nanos);
         let since = since.min(now);
-        // The time that the master itself was away is not held against the framework.
+        // The master's own downtime does not count against the framework.
         let until = (since + checked.failover_timeout).max(now + self.return_timeout());
         let state = FrameworkState::Recovered { since, until };
         let mut framework = Framework::new(id.clone(), record.info, checked, state);
@@ -283,7 +286,7 @@ impl Core {
         let state = match record.unreachable_since {
             Some(since) => {
                 let since = Timestamp::from_nanos(since).min(now);
-                // Frameworks may still tell what they want of its tasks.
+                // Give frameworks time to return and ask about its tasks.
                 let forgotten = (since + liveness::EMPTY_KEPT).max(now + self.return_timeout());
                 self.timers
                     .set(forgotten, Timer::AgentForgotten(id.clone()));
@@ -317,10 +320,10 @@ impl Core {
         }
     }
 
-    /// Takes one fact in.
+    /// Processes one input.
     ///
-    /// Allocation rounds and everything timed happen on [`Input::Tick`] alone: send one whenever
-    /// [`Self::next_deadline`] is reached, at the latest after the inputs that were waiting.
+    /// Allocation rounds and timers run only on [`Input::Tick`]. Send one whenever
+    /// [`Self::next_deadline`] is reached, at the latest after the inputs that were already queued.
     pub fn step(&mut self, now: Timestamp, input: Input) -> Effects<Record, Effect> {
         self.out.now = self.out.now.max(now);
         self.offers.begin_step();

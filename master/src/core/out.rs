@@ -1,4 +1,4 @@
-//! What one step has decided so far: records, effects, and events for people.
+//! Collects the output of one step: records, effects and cluster events.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,9 +13,10 @@ use super::state::Change;
 use super::views::activity::ActivityCounts;
 use super::views::metrics::Counters;
 
-/// How many events are kept for those who come later.
+/// The number of events retained for replay.
 const EVENTS_KEPT: usize = 10_000;
-/// How many of offers, apart, so that they do not drive out what is rarer.
+/// The number of offer events retained. They have their own buffer so that they do not evict rarer
+/// events.
 const OFFER_EVENTS_KEPT: usize = 1000;
 
 /// The ids an event is about.
@@ -93,7 +94,7 @@ impl Out {
         self.close_framework(conn, message);
     }
 
-    /// The final ERROR; the caller ends the stream.
+    /// Sends the final ERROR. The caller closes the stream.
     pub(super) fn error(&mut self, conn: ConnId, message: String) {
         let mut event = event_of(scheduler::event::Type::Error);
         event.error = Some(scheduler::event::Error { message });
@@ -125,7 +126,7 @@ impl Out {
     pub(super) fn send_agent(&mut self, conn: ConnId, message: Message) {
         let message = allot::MasterMessage {
             message: Some(message),
-            // Put in by whoever knows it.
+            // The term is filled in outside the core, which does not know it.
             term: None,
         };
         self.effects.then.push(Effect::ToAgent { conn, message });
@@ -179,7 +180,7 @@ impl Out {
         })
     }
 
-    /// The events of one task that are still kept.
+    /// The retained events of one task.
     pub(super) fn events_of(&self, task: &allot::TaskView) -> Vec<Arc<allot::ClusterEvent>> {
         let first = self.events.partition_point(|e| e.time < task.launched_at);
         let own = self.events.range(first..).filter(|event| {
@@ -212,7 +213,7 @@ fn keep(
     ring.push_back(Arc::clone(event));
 }
 
-/// An event of this type with nothing in it yet.
+/// An empty event of this type.
 pub(super) fn event_of(kind: scheduler::event::Type) -> scheduler::Event {
     scheduler::Event {
         r#type: Some(kind.into()),

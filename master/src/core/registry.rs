@@ -1,7 +1,7 @@
-//! What must survive the master: its records, and the state they add up to.
+//! The master's durable state: its records, and the registry that results from applying them.
 //!
-//! Records are protobuf messages so that they can be kept on disk and be replicated; fields are
-//! only ever added. Tasks and offers are not here: agents and frameworks bring them back.
+//! Records are protobuf messages so that they can be stored and replicated; fields are only ever
+//! added. Tasks and offers are not stored: agents and frameworks restore them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use allotment_proto::mesos;
 use allotment_types::{AgentId, FrameworkId};
 use bytes::Bytes;
 
-/// The version of the records' meaning. A registry of a later version is refused.
+/// The format version of the records. A registry with a later version is rejected.
 pub const FORMAT: u64 = 1;
 
-/// A change of the registry. Applying the same record twice changes nothing more.
+/// A change of the registry. Applying a record is idempotent.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Record {
     /// An agent was admitted or changed.
@@ -22,10 +22,10 @@ pub enum Record {
     /// An agent is no longer a member.
     #[prost(string, tag = "2")]
     AgentRemoved(String),
-    /// A framework registered, changed, or was removed for good.
+    /// A framework registered, changed, or was removed permanently.
     #[prost(message, tag = "3")]
     Framework(FrameworkRecord),
-    /// A removed framework was so long ago that its id is forgotten.
+    /// The tombstone of a removed framework was dropped.
     #[prost(string, tag = "4")]
     FrameworkForgotten(String),
     /// A commit to the key-value store.
@@ -37,7 +37,7 @@ pub enum Record {
     /// The quota of a role changed; without amounts it is removed.
     #[prost(message, tag = "7")]
     Quota(QuotaRecord),
-    /// Operators want something else of an agent.
+    /// An agent's maintenance settings changed.
     #[prost(message, tag = "8")]
     Maintenance(MaintenanceRecord),
     /// An operator turned preemption on or off.
@@ -67,10 +67,10 @@ pub struct PreemptionRecord {
     pub after_ms: Option<u64>,
 }
 
-/// How much a role counts.
+/// A role's weight.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct WeightRecord {
-    /// Which role.
+    /// The role.
     #[prost(string, required, tag = "1")]
     pub role: String,
     /// 1000 unless set.
@@ -78,10 +78,10 @@ pub struct WeightRecord {
     pub thousandths: u64,
 }
 
-/// What a role may have and is promised.
+/// A role's guarantees and limits.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct QuotaRecord {
-    /// Which role.
+    /// The role.
     #[prost(string, required, tag = "1")]
     pub role: String,
     /// In thousandths, by name.
@@ -92,37 +92,38 @@ pub struct QuotaRecord {
     pub limits: BTreeMap<String, u64>,
 }
 
-/// What operators want of an agent.
+/// The maintenance settings that operators made for an agent.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MaintenanceRecord {
-    /// Which agent.
+    /// The agent.
     #[prost(string, required, tag = "1")]
     pub agent: String,
-    /// Not to be offered.
+    /// Whether it is excluded from offers.
     #[prost(bool, required, tag = "2")]
     pub deactivated: bool,
-    /// Nothing is to run there.
+    /// Whether it is being drained.
     #[prost(bool, required, tag = "3")]
     pub draining: bool,
-    /// Of a drain: nanoseconds between SIGTERM and SIGKILL; absent: what each task says.
+    /// For a drain: the nanoseconds between SIGTERM and SIGKILL. If absent, each task's own grace
+    /// period applies.
     #[prost(uint64, optional, tag = "4")]
     pub grace: Option<u64>,
-    /// When it is planned to be away: nanoseconds since the Unix epoch.
+    /// The start of its maintenance window, in nanoseconds since the Unix epoch.
     #[prost(uint64, optional, tag = "5")]
     pub unavailable_from: Option<u64>,
-    /// For how many nanoseconds; absent: for good.
+    /// The length of the window in nanoseconds; absent means indefinitely.
     #[prost(uint64, optional, tag = "6")]
     pub unavailable_for: Option<u64>,
-    /// Of a drain: `grace` is an upper limit, and a task's shorter period applies.
+    /// For a drain: `grace` is an upper limit, and a task's shorter period applies.
     #[prost(bool, optional, tag = "7")]
     pub is_grace_a_limit: Option<bool>,
-    /// Of a drain: mark the agent as gone afterwards.
+    /// For a drain: mark the agent as gone afterwards.
     #[prost(bool, optional, tag = "8")]
     pub mark_gone: Option<bool>,
-    /// Of a drain: its start, in nanoseconds since the Unix epoch.
+    /// For a drain: its start, in nanoseconds since the Unix epoch.
     #[prost(uint64, optional, tag = "9")]
     pub draining_since: Option<u64>,
-    /// Of a drain: when it kills the tasks that migrate, in nanoseconds since the Unix epoch.
+    /// For a drain: when it kills the tasks that migrate, in nanoseconds since the Unix epoch.
     #[prost(uint64, optional, tag = "10")]
     pub drain_deadline: Option<u64>,
 }
@@ -133,7 +134,7 @@ pub struct AgentRecord {
     /// As it registered, with its id.
     #[prost(message, required, tag = "1")]
     pub info: mesos::AgentInfo,
-    /// Where it serves.
+    /// The URL of its HTTP server.
     #[prost(string, required, tag = "2")]
     pub url: String,
     /// Its software version.
@@ -142,8 +143,8 @@ pub struct AgentRecord {
     /// Nanoseconds since the Unix epoch; absent while it is reachable.
     #[prost(uint64, optional, tag = "4")]
     pub unreachable_since: Option<u64>,
-    /// Nanoseconds since the Unix epoch; set: an operator removed it, and if it comes back what
-    /// runs there is killed.
+    /// When an operator removed it, in nanoseconds since the Unix epoch. If it re-registers, its
+    /// tasks are killed.
     #[prost(uint64, optional, tag = "5")]
     pub gone_since: Option<u64>,
     /// Operations on its resources whose status the framework has not acknowledged.
@@ -171,7 +172,7 @@ pub struct FrameworkRecord {
 /// One commit to the key-value store.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct StoreRecord {
-    /// Whose keys.
+    /// The namespace of the keys.
     #[prost(string, required, tag = "1")]
     pub namespace: String,
     /// The version of every key written here.
@@ -185,13 +186,13 @@ pub struct StoreRecord {
 /// One key of a commit.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct StoreChange {
-    /// Which key.
+    /// The key.
     #[prost(string, required, tag = "1")]
     pub key: String,
     /// Absent: the key is deleted.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub value: Option<Bytes>,
-    /// With a value: how many milliseconds it stays unless it is written again.
+    /// For a value: its lease in milliseconds, after which it expires unless it is written again.
     #[prost(uint64, optional, tag = "3")]
     pub lease_ms: Option<u64>,
 }
@@ -205,7 +206,8 @@ pub struct StoredEntry {
     /// The value.
     #[prost(bytes = "bytes", required, tag = "2")]
     pub value: Bytes,
-    /// How many milliseconds it stays unless it is written again; absent: for good.
+    /// The lease in milliseconds, after which it expires unless it is written again. Absent means
+    /// no expiry.
     #[prost(uint64, optional, tag = "3")]
     pub lease_ms: Option<u64>,
 }
@@ -213,12 +215,12 @@ pub struct StoredEntry {
 /// The keys of one namespace.
 pub type Namespace = BTreeMap<Arc<str>, StoredEntry>;
 
-/// What all records so far add up to.
+/// The state that results from applying all records so far.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Registry {
     /// Admitted agents.
     pub agents: BTreeMap<AgentId, AgentRecord>,
-    /// Registered and lately removed frameworks.
+    /// Registered and recently removed frameworks.
     pub frameworks: BTreeMap<FrameworkId, FrameworkRecord>,
     /// The key-value store.
     pub store: BTreeMap<Arc<str>, Namespace>,
@@ -230,14 +232,14 @@ pub struct Registry {
     pub quotas: BTreeMap<String, QuotaRecord>,
     /// The preemption setting, once an operator has changed it.
     pub preemption: Option<PreemptionRecord>,
-    /// What operators want of agents beside the usual.
+    /// The agents with non-default maintenance settings.
     pub maintenance: BTreeMap<AgentId, MaintenanceRecord>,
     /// The maintenance schedule by machine, unless it is empty.
     pub machines: Option<MachinesRecord>,
 }
 
 impl Registry {
-    /// Takes a record in. One whose ids are malformed is ignored: the core never writes such.
+    /// Applies a record. A record with malformed ids is ignored; the core never writes one.
     pub fn apply(&mut self, record: Record) {
         match record {
             Record::Agent(agent) => {
@@ -322,7 +324,7 @@ impl Registry {
         }
     }
 
-    /// Records that add up to this registry.
+    /// Records that reproduce this registry when applied.
     pub fn into_records(self) -> Vec<Record> {
         // By name, so that a new field cannot be forgotten here.
         let Self {
@@ -358,7 +360,7 @@ impl Registry {
         records.extend(quotas.into_values().map(Record::Quota));
         records.extend(maintenance.into_values().map(Record::Maintenance));
         records.extend(machines.map(Record::Machines));
-        // The latest commit may have deleted its keys; its version must not be given again.
+        // The latest commit may have deleted its keys, and its version must not be reused.
         records.push(Record::Store(StoreRecord {
             namespace: String::new(),
             version: store_version,

@@ -2,10 +2,11 @@
 
 use allotment_types::{Resources, Timestamp};
 
-/// How many agents or tasks a sentence names before it only counts.
+/// The maximum number of agents or tasks that a sentence lists by name. The rest are only counted.
 pub(super) const NAMED: usize = 3;
 
-/// A text from outside as it may appear in a sentence: bounded, control characters escaped.
+/// Makes external text safe to include in a message: bounds its length and escapes control
+/// characters.
 pub(super) fn truncated(text: &str) -> String {
     shortened(text, 100)
 }
@@ -27,8 +28,8 @@ pub(super) fn shortened(text: &str, max: usize) -> String {
     shown
 }
 
-/// Resources in a sentence: of long lists, such as ports that a thousand tasks have left, no more
-/// than the first few.
+/// Formats resources for a sentence. Long lists, such as the port ranges left free by a thousand
+/// tasks, are cut to their first few items.
 pub(super) fn brief(resources: &Resources) -> String {
     const FEW: usize = 3;
     let text = resources.to_string();
@@ -61,7 +62,7 @@ pub(super) fn holders(n: usize, what: &str) -> String {
     }
 }
 
-/// `3 s`, `5 min`: whole seconds, milliseconds below one.
+/// Formats a time span as `3 s` or `5 min`, in whole units. Below one second it uses milliseconds.
 pub(super) fn span(from: Timestamp, to: Timestamp) -> String {
     let duration = to.since(from);
     let seconds = duration.as_secs();

@@ -1,4 +1,4 @@
-//! What the core must do later, in order of time.
+//! The core's timers, ordered by deadline.
 
 use std::collections::BTreeSet;
 
@@ -6,34 +6,34 @@ use allotment_types::{AgentId, FrameworkId, Timestamp};
 
 use super::io::ConnId;
 
-/// Something that falls due. Whether it still matters is looked up when it does.
+/// A scheduled action. Its handler checks whether it is still relevant.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
     /// A framework's connection has not subscribed.
     FrameworkMute(ConnId),
     /// An agent's connection has not registered.
     AgentMute(ConnId),
-    /// A framework wants a heartbeat.
+    /// A heartbeat to a framework is due.
     Heartbeat(ConnId),
-    /// An agent wants a ping.
+    /// A ping to an agent is due.
     Ping(ConnId),
-    /// An agent should have answered by this time.
+    /// An agent must have responded by this time.
     Answer(ConnId, Timestamp),
-    /// A disconnected framework had its time.
+    /// A disconnected framework's failover timeout expires.
     Failover(FrameworkId),
-    /// People hear what became of a framework's offers.
+    /// The summary event about a framework's offers is due.
     OfferNews(FrameworkId),
     /// Usage reports are waiting to be committed.
     UsageCommit,
-    /// A silent agent had its time.
+    /// A disconnected or recovering agent's timeout expires.
     AgentSilent(AgentId),
     /// Missing agents are reviewed.
     ReviewAgents,
-    /// An unreachable agent is given up.
+    /// An unreachable agent is removed from the registry.
     AgentForgotten(AgentId),
-    /// An agent's planned absence is over.
+    /// An agent's maintenance window ends.
     MaintenanceOver(AgentId),
-    /// Agents were waited for long enough after a restart.
+    /// The wait for agents after a restart ends.
     RecoveryOver,
     /// Unacknowledged operation statuses are sent again.
     RepeatOperations,

@@ -1,9 +1,12 @@
-//! Masters of another cluster that count this one as a member of theirs.
+//! Detects that another cluster lists this master as one of its members.
 //!
-//! A master that lost its folder and is started as if it were the first one begins a cluster of its
-//! own, at an address where others still expect a member. They go on calling it, several times a
-//! second. Whoever calls like that is asked who he is, at the address that he calls from: nobody's
-//! word ends a master, and no stranger makes it call a third one.
+//! A master that lost its data directory and is started as the first master bootstraps a new
+//! cluster, at an address where the other masters still expect a member. They keep connecting to it
+//! several times a second.
+//!
+//! Each such caller is verified with a status request to the address that it connects from. An
+//! unverified message therefore cannot stop a master, and an unknown caller cannot make it connect
+//! to a third party.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,30 +22,31 @@ use super::masters::{number, text};
 use super::replica::{ADDRESS, CLUSTER, Credentials, Line, TO, ToReplica, connect};
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Between two looks: whoever calls does so again.
+/// The minimum interval between two checks. A skipped caller will connect again.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Another cluster counts this master as a member, and works.
+/// Evidence that another running cluster lists this master as a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Claim {
-    /// Its id.
+    /// The other cluster's id.
     pub(super) cluster: String,
-    /// Who leads it, `host:port`.
+    /// The other cluster's leader, as `host:port`.
     pub(super) leader: String,
-    /// Its other masters, `host:port`, separated by commas.
+    /// The other cluster's remaining masters, as comma-separated `host:port`.
     pub(super) masters: String,
-    /// Where it expects this one.
+    /// This master's address in the other cluster.
     pub(super) here: String,
 }
 
-/// Looks into one call at a time.
+/// Checks Raft connections from other clusters, one at a time.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Claims {
     looking: Arc<AtomicBool>,
 }
 
 impl Claims {
-    /// A master that is not of this cluster speaks Raft here: finds out whether it means this one.
+    /// If the Raft request comes from another cluster, checks whether that cluster lists this
+    /// master as a member.
     pub(super) fn look_into<T>(
         &self,
         request: &Request<T>,
@@ -67,7 +71,7 @@ impl Claims {
             if let Some(status) = status_of(SocketAddr::new(caller.ip(), port), &line).await
                 && let Some(claim) = claim(&status, to, &ours)
             {
-                // The replica is gone only when the master stops.
+                // The send fails only when the master is stopping.
                 let _ = replica.send(ToReplica::Claimed(claim)).await;
             }
             tokio::time::sleep(PAUSE).await;
@@ -85,8 +89,11 @@ async fn status_of(at: SocketAddr, line: &Line) -> Option<MasterStatus> {
     tokio::time::timeout(ANSWER_TIMEOUT, asked).await.ok()?
 }
 
-/// What a master of another cluster says of its member `to`, as which it calls this one. `None`
-/// while nobody leads there: such a cluster does nothing that this one could disturb.
+/// Builds a claim from another cluster's status, where `to` is the member id under which that
+/// cluster addresses this master.
+///
+/// Returns `None` while that cluster has no leader, because it then does nothing that this cluster
+/// could interfere with.
 fn claim(status: &MasterStatus, to: u64, ours: &str) -> Option<Claim> {
     let here = status.masters.iter().find(|master| master.id == to)?;
     let leader = status.masters.iter().find(|master| master.leader)?;

@@ -1,10 +1,11 @@
-//! The one place that reads a clock.
+//! The only place where the master reads a clock.
 
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use allotment_types::Timestamp;
 
-/// Wall-clock time at the start, monotonic from there on: a stepped clock moves no deadline.
+/// A clock that starts at the wall-clock time and then advances monotonically, so that stepping the
+/// system clock moves no deadline.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Clock {
     started: Instant,
@@ -28,7 +29,8 @@ impl Clock {
     }
 }
 
-/// The wall clock, for what people and other machines date: certificates, tokens and logs.
+/// The wall-clock time, for timestamps that people and other machines interpret: certificates,
+/// tokens and logs.
 #[expect(clippy::disallowed_methods, reason = "the edge's clock")]
 pub(super) fn now() -> Timestamp {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);

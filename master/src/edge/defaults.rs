@@ -10,7 +10,7 @@ use crate::core::registry::{Record, Registry, StoreChange, StoreRecord};
 
 const FAST_DETECTION: &str = "defaults/fast-failure-detection";
 
-/// The registry that a master with these settings creates a cluster with.
+/// The initial registry of a cluster that is created with these settings.
 pub(super) fn first_registry(config: &Config) -> Registry {
     let mut registry = Registry::default();
     // A successor takes over the agents of an existing cluster.

@@ -1,5 +1,7 @@
-//! The loop that owns the core while this master leads: take what is queued, step, propose the
-//! records of the turn together, act in order once they are kept.
+//! The event loop that owns the core while this master is the leader.
+//!
+//! Each iteration takes the queued inputs, steps the core, proposes the resulting records together,
+//! and performs the effects in order once the records are committed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,13 +29,14 @@ use crate::core::state::{Change, StateQuery};
 use crate::core::{ConnId, Core, CoreConfig, Effect, Input, Refusal, Reply, Request, RequestId};
 use crate::replica::leadership::{Leadership, Proposal};
 
-/// How many inputs share one turn, and so one write and one allocation round.
+/// The maximum number of inputs in one iteration, which share one write and one allocation round.
 const TURN_MAX: usize = 512;
-/// How many inputs may wait; beyond it the tasks that read from peers wait, and so do the peers.
+/// The capacity of the input queue. When it is full, the tasks that read from peers block, which
+/// applies backpressure to the peers.
 pub(super) const QUEUE_MAX: usize = 4096;
-/// A turn that takes longer is worth an operator's attention.
+/// An iteration that takes longer than this is logged as a warning.
 const TURN_SLOW: Duration = Duration::from_millis(500);
-/// The most event streams of operators; the oldest gives way.
+/// The maximum number of operator event streams. The oldest is dropped to admit a new one.
 const WATCHERS_MAX: usize = 1000;
 
 pub(super) type Answer = Result<Reply, Refusal>;
@@ -41,23 +44,23 @@ type Observer = Outbox<Arc<Change>>;
 type Step = Effects<Record, Effect>;
 type Done = oneshot::Sender<()>;
 
-/// What reaches the loop.
+/// An input to the event loop.
 #[derive(Debug)]
 pub(super) enum Event {
     /// A framework's stream opened.
     Framework(ConnId, Outbox<scheduler::Event>),
     /// An agent's stream opened.
     Agent(ConnId, Outbox<allot::MasterMessage>),
-    /// Something for the core.
+    /// An input for the core.
     Input(Box<Input>),
-    /// Somebody asks and awaits the answer.
+    /// A request and the channel for its reply.
     Ask(Request, oneshot::Sender<Answer>),
-    /// An operator watches.
+    /// An operator subscribes to cluster events.
     Watch(allot::EventsRequest, Outbox<Arc<allot::ClusterEvent>>),
     /// A framework watches keys of the store.
     StoreWatch(allot::StoreWatchRequest, Outbox<StoreNews>),
-    /// A subscriber of Mesos' operator API asks for the first page of the state, and for all
-    /// changes after it.
+    /// A subscriber of Mesos' operator API requests the first page of the state, and all later
+    /// changes.
     Observe {
         query: StateQuery,
         outbox: Observer,
@@ -65,29 +68,29 @@ pub(super) enum Event {
     },
     /// A request for the metrics that the loop keeps.
     Statistics(oneshot::Sender<Statistics>),
-    /// The end; answered when every stream was told.
+    /// A shutdown request, acknowledged after every stream is closed.
     Stop(oneshot::Sender<()>),
 }
 
 #[derive(Debug)]
 enum Waiting {
     Answer(oneshot::Sender<Answer>),
-    /// Wants the past and what comes.
+    /// A subscriber to past and future events.
     Watcher(Outbox<Arc<allot::ClusterEvent>>),
-    /// Wants the past alone.
+    /// A reader of past events only.
     Reader(Outbox<Arc<allot::ClusterEvent>>),
-    /// Wants what is in the store and what comes.
+    /// A watcher of the store's current entries and future changes.
     Store(Watcher),
-    /// Wants the answer and the changes after it.
+    /// An operator API subscriber, which receives the reply and all later changes.
     Observer(Observer, oneshot::Sender<Answer>),
 }
 
-/// Makes the allocation module of a leadership.
+/// Creates the allocation module each time this master becomes the leader.
 type Make = Box<dyn Fn() -> Box<dyn Allocator> + Send + Sync>;
 
 pub(super) struct Driver {
     clock: Clock,
-    /// What a core is made of, for each leadership anew.
+    /// The configuration from which a new core is built for each leadership.
     config: CoreConfig,
     detection: FailureDetection,
     make: Make,
@@ -103,11 +106,11 @@ pub(super) struct Driver {
     observers: Vec<Observer>,
     waiting: BTreeMap<RequestId, Waiting>,
     next_request: u64,
-    /// Inputs that this loop makes itself, for the next turn.
+    /// Inputs that the loop generated itself, for the next iteration.
     own: Vec<Input>,
 }
 
-/// What woke the loop.
+/// The reason that the loop woke up.
 enum Woken {
     News(Option<News>),
     Events(usize),
@@ -143,7 +146,7 @@ impl Driver {
         }
     }
 
-    /// Runs until told to stop, or until the replica is gone.
+    /// Runs until a shutdown is requested or the replica exits.
     pub(super) async fn run(
         mut self,
         mut events: mpsc::Receiver<Event>,
@@ -152,7 +155,8 @@ impl Driver {
         let mut batch = Vec::with_capacity(TURN_MAX);
         loop {
             let acts = self.leadership.is_none() || self.may_act();
-            // Without a lease everybody waits, until it is renewed or the leadership is over.
+            // Without a valid lease, no input is processed until the lease is renewed or leadership
+            // is lost.
             let takes = acts && self.leadership.as_ref().is_none_or(Leadership::has_room);
             let nap = if takes { self.nap() } else { None };
             let woken = if takes && !self.own.is_empty() {
@@ -166,7 +170,7 @@ impl Driver {
                 }
             };
             match woken {
-                // It says why by itself.
+                // The component that exited reports the reason itself.
                 Woken::News(None) | Woken::Events(0) => return Ok(()),
                 Woken::News(Some(said)) => {
                     self.hear(said);
@@ -178,9 +182,9 @@ impl Driver {
                 }
                 Woken::Events(_) | Woken::Due => {
                     if let Some(done) = self.turn(&mut batch).await {
-                        // Dropping the outboxes tells every peer.
+                        // Dropping the outboxes closes every peer's stream.
                         drop(self);
-                        // Nobody waits any more: fine.
+                        // The caller may have stopped waiting.
                         let _ = done.send(());
                         return Ok(());
                     }
@@ -189,7 +193,8 @@ impl Driver {
         }
     }
 
-    /// Takes in a batch; whom to tell when it was the last one.
+    /// Processes one batch. Returns the acknowledgement channel if the batch contained a shutdown
+    /// request.
     async fn turn(&mut self, batch: &mut Vec<Event>) -> Option<Done> {
         let now = self.clock.now();
         let n_events = batch.len();
@@ -203,8 +208,8 @@ impl Driver {
         stop
     }
 
-    /// Has the masters agree on the records of a turn, and on those that had to wait; its effects
-    /// are held until they did.
+    /// Proposes this iteration's records, and those that were held back, for replication. The
+    /// effects are held until the records are committed.
     async fn persist(&mut self, effects: Step) {
         if let Some(leadership) = &mut self.leadership {
             self.pace.hold(leadership.hold(effects));
@@ -222,19 +227,20 @@ impl Driver {
                 sequence,
                 records,
             };
-            // The replica is gone only with its news, which are heard next.
+            // If the replica has exited, its event channel is closed too, which the loop notices
+            // next.
             let _ = self.replica.send(proposal).await;
         }
     }
 
-    /// How long the core has nothing to do by itself.
+    /// The time until the core's next deadline.
     fn nap(&self) -> Option<Duration> {
         let leadership = self.leadership.as_ref()?;
         let at = leadership.core.next_deadline()?;
         Some(leadership.machine_time(at).since(self.clock.now()))
     }
 
-    /// Steps everything that is there, and the clock.
+    /// Steps the core with all queued inputs, then with a tick if a deadline is due.
     fn step(&mut self, now: Timestamp, batch: &mut Vec<Event>) -> (Step, Option<Done>) {
         let mut effects = Effects::none();
         let own = std::mem::take(&mut self.own);
@@ -262,7 +268,7 @@ impl Driver {
             effects.append(leadership.core.step(time, Input::Tick));
             let activity = leadership.core.activity();
             if activity.rounds > rounds {
-                // The core's time stands still during a turn.
+                // The core's time does not advance during an iteration.
                 let waited = activity.round_wait + start.since(now);
                 self.timings.round_wait.record(waited);
                 self.timings.round.record(self.clock.now().since(start));
@@ -280,7 +286,8 @@ impl Driver {
                 time,
             } => {
                 let mut config = self.config.clone();
-                // Ids of this leadership begin with it and are never given again.
+                // This is the prefix of all ids issued during this leadership, so ids are never
+                // reused.
                 config.info.id = uuid::Uuid::new_v4().to_string();
                 super::defaults::apply(&mut config, self.detection, &registry);
                 let start = self.clock.now();
@@ -305,7 +312,7 @@ impl Driver {
         }
     }
 
-    /// Drops the core and everything that it was about to do or say.
+    /// Drops the core with all its pending effects and messages.
     fn abdicate(&mut self) {
         self.leadership = None;
         self.pace = Pace::default();
@@ -326,18 +333,18 @@ impl Driver {
         for outbox in std::mem::take(&mut self.observers) {
             outbox.cut(why());
         }
-        // Whoever waits for an answer learns from its absence that nothing is certain.
+        // Dropping the reply channels signals to callers that the outcome is unknown.
         self.waiting.clear();
     }
 
-    /// Whether nobody else can lead at this moment.
+    /// Whether this master holds a valid lease, so that no other master can be the leader.
     fn may_act(&self) -> bool {
         let now = self.clock.now();
         let leadership = self.leadership.as_ref();
         leadership.is_some_and(|leadership| self.lease.is_valid(leadership.epoch, now))
     }
 
-    /// Performs what has become certain, as long as nobody else can lead.
+    /// Performs the effects of committed records while the lease is valid.
     fn perform_ready(&mut self) {
         while self.may_act() {
             let ready = self.leadership.as_mut().and_then(Leadership::next_ready);
@@ -366,7 +373,8 @@ impl Driver {
                 leadership.core.step(time, Input::AgentOpened { conn })
             }
             Event::Input(input) => {
-                // A peer that closed its half has said all it had to say: a clean end.
+                // A peer that closed its sending half has sent everything, so the stream ends
+                // cleanly.
                 match &*input {
                     Input::FrameworkClosed { conn } => {
                         if let Some(outbox) = self.frameworks.remove(conn) {
@@ -456,7 +464,8 @@ impl Driver {
                 let Some(outbox) = self.agents.get(&conn) else {
                     return;
                 };
-                // The fence: agents that heard a later leader refuse what an older one says.
+                // Fencing: an agent that has seen a later term rejects messages from an earlier
+                // leader.
                 message.term = self.leadership.as_ref().map(|leadership| leadership.term);
                 let bytes = message.encoded_len();
                 if !is_readable(bytes) {
@@ -489,7 +498,7 @@ impl Driver {
     fn answer(&mut self, to: RequestId, reply: Answer) {
         match self.waiting.remove(&to) {
             Some(Waiting::Answer(waiting)) => {
-                // Whoever asked may have gone away.
+                // The caller may have disconnected.
                 let _ = waiting.send(reply);
             }
             Some(Waiting::Watcher(outbox)) => {
@@ -506,7 +515,7 @@ impl Driver {
             }
             Some(Waiting::Store(watcher)) => self.store_watchers.add(watcher, reply),
             Some(Waiting::Observer(outbox, waiting)) => {
-                // If the subscriber is gone, the next change notices.
+                // If the subscriber has disconnected, this is detected at the next change.
                 let _ = waiting.send(reply);
                 self.keep_observers(|observer| !observer.is_gone());
                 let mut is_full = self.observers.len() >= WATCHERS_MAX;
@@ -517,7 +526,7 @@ impl Driver {
         }
     }
 
-    /// Drops the other observers, and tells the core.
+    /// Drops the observers that do not match `keep`, and notifies the core.
     fn keep_observers(&mut self, keep: impl FnMut(&Observer) -> bool) {
         let before = self.observers.len();
         self.observers.retain(keep);
@@ -544,8 +553,10 @@ impl Driver {
     }
 }
 
-/// Whether a peer can read a message of this length. The core makes none that is longer, but passes
-/// on what others say; one that were sent would cost its receiver the stream, again and again.
+/// Whether a message of this length is within the receiver's size limit.
+///
+/// The core generates no longer message, but it forwards those of others. Sending one would break
+/// the receiver's stream again on every retry.
 fn is_readable(bytes: usize) -> bool {
     if bytes > MESSAGE_LEN_MAX {
         warn!(
@@ -556,26 +567,26 @@ fn is_readable(bytes: usize) -> bool {
     bytes <= MESSAGE_LEN_MAX
 }
 
-/// Queues the past that was asked for.
+/// Queues the requested past events.
 fn show_past(outbox: &Outbox<Arc<allot::ClusterEvent>>, reply: Answer) {
     let Ok(Reply::Events(past)) = reply else {
         return;
     };
     for event in past {
         let bytes = event.encoded_len();
-        // The past is bounded below what a watcher may have waiting.
+        // The event history is smaller than a watcher's queue limit.
         let _ = outbox.push(event, bytes);
     }
 }
 
-/// Came in just before this master ceased to lead.
+/// Rejects an event that was queued just before this master lost leadership.
 fn refuse(event: Event) {
     match event {
         Event::Framework(_, outbox) => outbox.end(Err(not_leading(None))),
         Event::Agent(_, outbox) => outbox.end(Err(not_leading(None))),
         Event::Watch(_, outbox) => outbox.end(Err(not_leading(None))),
         Event::StoreWatch(_, outbox) => outbox.end(Err(not_leading(None))),
-        // The end of the channel says that nothing is certain.
+        // Dropping the reply channel signals that the outcome is unknown.
         Event::Ask(_, _)
         | Event::Observe { .. }
         | Event::Input(_)

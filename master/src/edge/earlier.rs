@@ -1,5 +1,5 @@
-//! The registry as versions before replication kept it: one redb file. It is read once, when the
-//! master that goes on from it begins its log, and then set aside.
+//! Imports the legacy registry: the single redb file of versions without replication. It is read
+//! once, when the master creates its log, and then renamed.
 
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ const AGENTS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("agents");
 const FRAMEWORKS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("frameworks");
 const STORE: TableDefinition<'_, (&str, &str), &[u8]> = TableDefinition::new("store");
 
-/// Such a registry in `folder`, if there is one.
+/// The path of the legacy registry in `folder`, if there is one.
 pub(super) fn find(folder: &Path) -> Result<Option<PathBuf>, RegistryError> {
     let file = folder.join(FILE);
     match file.try_exists() {
@@ -30,9 +30,9 @@ pub(super) fn find(folder: &Path) -> Result<Option<PathBuf>, RegistryError> {
     }
 }
 
-/// All of it.
+/// Reads the whole legacy registry.
 pub(super) fn read(file: &Path) -> Result<Registry, RegistryError> {
-    // redb may panic on pages that were damaged behind its back.
+    // redb may panic on pages that were corrupted externally.
     let read = std::panic::catch_unwind(AssertUnwindSafe(|| read_all(file)));
     let read = read.unwrap_or_else(|_| Err("its pages are inconsistent".to_owned()));
     read.map_err(|what| RegistryError::Earlier {
@@ -43,7 +43,7 @@ pub(super) fn read(file: &Path) -> Result<Registry, RegistryError> {
     })
 }
 
-/// Renames it: nobody reads it any more, and nothing is lost.
+/// Renames the file, so that it is preserved but never read again.
 pub(super) fn set_aside(file: &Path) -> Result<(), RegistryError> {
     let aside = file.with_extension("redb.imported");
     std::fs::rename(file, aside).map_err(|source| RegistryError::Folder {

@@ -1,4 +1,4 @@
-//! A master's folder: its lock, which member of which cluster it is, the secret, and the log.
+//! A master's data directory: the lock file, the member identity, the secret and the Raft log.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions, TryLockError};
@@ -16,12 +16,12 @@ use crate::replica::entry;
 const IDENTITY_FILE: &str = "member.json";
 const SECRET_FILE: &str = "secret";
 const LOG_FOLDER: &str = "raft";
-/// The log of a cluster that was begun by mistake.
+/// The log of a cluster that was bootstrapped by mistake.
 const MISBEGUN_FOLDER: &str = "raft.misbegun";
-/// A secret that can be guessed is none.
+/// A shorter secret could be guessed.
 const SECRET_LEN_MIN: usize = 16;
 
-/// The bytes of the log and the snapshot in a data directory. Blocks.
+/// The size in bytes of the log and the snapshot in a data directory. Blocks.
 pub(super) fn registry_bytes(data_dir: &Path) -> u64 {
     let files = std::fs::read_dir(data_dir.join(LOG_FOLDER))
         .into_iter()
@@ -31,84 +31,84 @@ pub(super) fn registry_bytes(data_dir: &Path) -> u64 {
     sizes.sum()
 }
 
-/// Why a master's folder cannot be used.
+/// The reason that a master's data directory is unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
-    /// The folder cannot be made or opened.
+    /// The directory cannot be created or opened.
     #[error("cannot use the data directory {}; {}", folder.display(), advice(source))]
     Folder {
-        /// Which folder.
+        /// The directory.
         folder: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         #[source]
         source: std::io::Error,
     },
-    /// Another process uses it.
+    /// Another process is using the directory.
     #[error(
         "another master is running on the data directory {}; stop it or choose another directory",
         folder.display()
     )]
     InUse {
-        /// Which folder.
+        /// The directory.
         folder: PathBuf,
     },
-    /// The file that says who this master is makes no sense.
+    /// The member identity file is invalid.
     #[error("{} is damaged: {what}; restore it or move the whole directory aside", file.display())]
     Identity {
-        /// Which file.
+        /// The file.
         file: PathBuf,
-        /// What was found.
+        /// A description of the problem.
         what: String,
     },
     /// The log cannot be read or written.
     #[error("cannot use the registry in {}", folder.display())]
     Store {
-        /// The log's folder.
+        /// The log's directory.
         folder: PathBuf,
-        /// Which file, where, and what to do.
+        /// The underlying error, with the file, the position and a remedy.
         #[source]
         source: StoreError,
     },
-    /// A backup or a registry of an earlier version cannot be read.
+    /// A backup or a legacy registry cannot be read.
     #[error("cannot read {}: {what}", file.display())]
     Earlier {
-        /// Which file.
+        /// The file.
         file: PathBuf,
-        /// What was found, and what to do.
+        /// A description of the problem and a remedy.
         what: String,
     },
-    /// What the log says makes no sense.
+    /// The log's contents are invalid.
     #[error("cannot use the registry")]
     Member {
-        /// Why, and what to do.
+        /// The cause and a remedy.
         #[source]
         source: allotment_raft::MemberError,
     },
-    /// The system gives no thread.
+    /// A thread cannot be spawned.
     #[error("cannot start the thread that writes the registry")]
     Thread {
-        /// What the system said.
+        /// The operating system's error.
         #[source]
         source: std::io::Error,
     },
-    /// There is a registry already.
+    /// The directory already contains a registry.
     #[error(
         "{} already contains a registry; move it aside or choose another directory",
         folder.display()
     )]
     Occupied {
-        /// Which folder.
+        /// The directory.
         folder: PathBuf,
     },
-    /// The secret is no secret.
+    /// The secret is too short or contains unprintable bytes.
     #[error("the secret has {len} bytes; use at least {SECRET_LEN_MIN} printable bytes")]
     Secret {
-        /// How many bytes.
+        /// The secret's length in bytes.
         len: usize,
     },
 }
 
-/// What to do when a folder cannot be used.
+/// The remedy to suggest when a directory is unusable.
 fn advice(error: &std::io::Error) -> &'static str {
     match error.kind() {
         std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => {
@@ -118,14 +118,14 @@ fn advice(error: &std::io::Error) -> &'static str {
     }
 }
 
-/// Which member of which cluster a folder belongs to.
+/// The cluster and member that a data directory belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Identity {
     pub(super) cluster_id: String,
-    /// In hexadecimal, as commands show it.
+    /// The member id in hexadecimal, as the CLI prints it.
     id: String,
-    /// Where to find the others before the log tells, by number.
+    /// The members' addresses by id, used until the log provides them.
     pub(super) members: BTreeMap<String, String>,
     /// Clusters whose registry this one took over.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -147,7 +147,7 @@ impl Identity {
         }
     }
 
-    /// The same, and what belonged to those clusters belongs to this one.
+    /// Sets the predecessor clusters, whose agents and frameworks now belong to this cluster.
     pub(super) fn succeeding(mut self, clusters: Vec<String>) -> Self {
         self.succeeds = clusters;
         self
@@ -157,7 +157,7 @@ impl Identity {
         u64::from_str_radix(&self.id, 16).unwrap_or_default()
     }
 
-    /// The others, by number.
+    /// The other members' addresses, by id.
     pub(super) fn others(&self) -> BTreeMap<u64, String> {
         let all = self.members.iter().filter_map(|(id, address)| {
             let id = u64::from_str_radix(id, 16).ok()?;
@@ -167,7 +167,7 @@ impl Identity {
     }
 }
 
-/// An open folder.
+/// The member identity, Raft log and recovered state of an open data directory.
 #[derive(Debug)]
 pub(super) struct Home {
     pub(super) identity: Identity,
@@ -175,8 +175,8 @@ pub(super) struct Home {
     pub(super) recovered: Recovered,
 }
 
-/// Closes the registry to other users, also where an earlier version left it readable. The
-/// directory itself may be shared with other things, and keeps its mode.
+/// Makes the registry inaccessible to other users, even if an earlier version left it readable. The
+/// directory itself may be shared, so its mode is unchanged.
 fn make_private(folder: &Path) -> std::io::Result<()> {
     let log = std::fs::read_dir(folder.join(LOG_FOLDER))
         .into_iter()
@@ -187,7 +187,7 @@ fn make_private(folder: &Path) -> std::io::Result<()> {
         .try_for_each(|path| allotment_security::private::restrict(&path))
 }
 
-/// A folder that nobody else uses as long as this lives.
+/// A data directory, locked exclusively for the lifetime of this value.
 #[derive(Debug)]
 pub(super) struct Folder {
     path: PathBuf,
@@ -231,7 +231,7 @@ impl Folder {
         move |source| RegistryError::Store { folder, source }
     }
 
-    /// What an earlier run left here; `None` in a new folder.
+    /// Loads the state of an earlier run. Returns `None` for a new directory.
     pub(super) fn open(&self) -> Result<Option<Home>, RegistryError> {
         if !self.log_folder().exists() {
             return Ok(None);
@@ -264,8 +264,8 @@ impl Folder {
         Ok(identity)
     }
 
-    /// Becomes the first member of a new cluster, with the registry that an earlier version left,
-    /// or else with `first`.
+    /// Bootstraps a single-member cluster from the legacy registry if there is one, and otherwise
+    /// from `first`.
     pub(super) fn begin_alone(
         &self,
         address: &str,
@@ -284,8 +284,8 @@ impl Folder {
         Ok(home)
     }
 
-    /// Becomes the first member of a new cluster that begins with this encoded registry, of those
-    /// clusters.
+    /// Bootstraps a single-member cluster from an encoded registry, as the successor of the
+    /// clusters in `succeeds`.
     fn begin_with(
         &self,
         address: &str,
@@ -299,13 +299,13 @@ impl Folder {
         self.begin(identity, Some(First::alone(id, address, state)))
     }
 
-    /// Becomes a member of a cluster that is there already.
+    /// Initializes the directory for a member that joins an existing cluster.
     pub(super) fn begin_joined(&self, identity: Identity) -> Result<Home, RegistryError> {
         self.begin(identity, None)
     }
 
     fn begin(&self, identity: Identity, first: Option<First>) -> Result<Home, RegistryError> {
-        // Before the log: a log without an identity could not be used.
+        // Write the identity first: a log without an identity would be unusable.
         self.write_identity(&identity)?;
         let log = self.open_log()?;
         let (store, recovered) = Store::create(log, first).map_err(self.refuse_store())?;
@@ -321,7 +321,7 @@ impl Folder {
         self.write(IDENTITY_FILE, &text)
     }
 
-    /// From now on whoever belonged to `cluster` belongs to the one of this folder.
+    /// Records that the agents and frameworks of `cluster` now belong to this directory's cluster.
     pub(super) fn succeed(
         &self,
         identity: &mut Identity,
@@ -334,8 +334,8 @@ impl Folder {
         self.write_identity(identity)
     }
 
-    /// Is a new folder again, because its cluster was begun by mistake and holds nothing. The
-    /// latest such log is kept.
+    /// Resets the directory, because its cluster was bootstrapped by mistake and is empty. The most
+    /// recent such log is preserved.
     pub(super) fn unbegin(&self) -> Result<(), RegistryError> {
         let aside = self.path.join(MISBEGUN_FOLDER);
         let moved = match std::fs::remove_dir_all(&aside) {
@@ -346,7 +346,7 @@ impl Folder {
         moved.map_err(|source| RegistryError::Folder { folder, source })
     }
 
-    /// Keeps what is here under another name, and is a new folder again.
+    /// Renames the log of a removed member, so that the directory can be initialized again.
     pub(super) fn set_aside(&self, home: Home) -> Result<(), RegistryError> {
         let aside = self
             .path
@@ -358,7 +358,7 @@ impl Folder {
         })
     }
 
-    /// The secret: the one given, else the one kept here.
+    /// Returns the given secret, or else the stored one.
     pub(super) fn secret(&self, given: Option<&str>) -> Result<Option<String>, RegistryError> {
         let file = self.path.join(SECRET_FILE);
         let kept = match std::fs::read_to_string(&file) {
@@ -383,7 +383,7 @@ impl Folder {
         Ok(Some(secret))
     }
 
-    /// Makes a secret, unless there is one, so that others can join.
+    /// Returns the secret, generating one if there is none, so that other masters can join.
     pub(super) fn make_secret(&self, given: Option<&str>) -> Result<String, RegistryError> {
         if let Some(secret) = self.secret(given)? {
             return Ok(secret);
@@ -404,7 +404,7 @@ pub(super) fn create_secret(folder: &Path) -> Result<String, RegistryError> {
     Ok(secret)
 }
 
-/// Writes a small file that only its owner may read, whole or not at all.
+/// Atomically writes a small file that only its owner can read.
 fn write_private(folder: &Path, name: &str, text: &str) -> Result<(), RegistryError> {
     let (file, unfinished) = (folder.join(name), folder.join(format!("{name}.new")));
     let written = OpenOptions::new()
@@ -426,18 +426,21 @@ fn write_private(folder: &Path, name: &str, text: &str) -> Result<(), RegistryEr
     })
 }
 
-/// A member's number: random, so that a removed one is never mistaken for a new one.
+/// Generates a member id. It is random, so that a new member is never mistaken for a removed one.
 pub(super) fn new_id() -> u64 {
     let (high, low) = uuid::Uuid::new_v4().as_u64_pair();
     (high ^ low).max(1)
 }
 
-/// Makes a registry in `data_dir` from the bytes of a backup: a new cluster with one master, which
-/// serves on `address` (it may serve elsewhere later) and which others may join. Agents and
-/// frameworks of the cluster that the backup is of belong to it. Blocks.
+/// Restores a registry from a backup into `data_dir`. Blocks.
+///
+/// The result is a new cluster with one master, which serves on `address` (it may move later) and
+/// which other masters can join. The agents and frameworks of the backed-up cluster belong to the
+/// new cluster.
 ///
 /// # Errors
-/// [`RegistryError`] when the folder is in use or holds a registry, or the backup is damaged.
+/// [`RegistryError`] if the directory is in use or already holds a registry, or the backup is
+/// corrupt.
 pub fn restore(data_dir: &Path, backup: Vec<u8>, address: &str) -> Result<(), RegistryError> {
     let folder = Folder::lock(data_dir)?;
     let occupied = || RegistryError::Occupied {
@@ -451,7 +454,7 @@ pub fn restore(data_dir: &Path, backup: Vec<u8>, address: &str) -> Result<(), Re
         what,
     };
     let (state, clusters) = First::of_backup(backup).map_err(|error| damaged(error.to_string()))?;
-    // What cannot be read now could not be served later.
+    // Validate now: a registry that cannot be decoded could not be served later.
     entry::decode_registry(state.clone()).map_err(|error| damaged(error.to_string()))?;
     folder.begin_with(address, state, clusters)?;
     Ok(())

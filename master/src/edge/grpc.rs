@@ -1,4 +1,4 @@
-//! The gRPC services: bytes to inputs, effects to bytes.
+//! The gRPC services, which decode requests into core inputs and encode effects as responses.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,7 +30,7 @@ use super::outbox::{Bound, Outgoing, outbox};
 use super::replica::{Credentials, RETURNS_PER_SEC, View};
 use crate::core::{ConnId, Input, Refusal, Reply, Request};
 
-/// All services that the loop answers, while this master leads.
+/// Implements the services that the event loop handles while this master is the leader.
 #[derive(Debug, Clone)]
 pub(super) struct CoreService {
     pub(super) events: mpsc::Sender<Event>,
@@ -43,17 +43,17 @@ pub(super) struct CoreService {
     pub(super) table: watch::Receiver<Arc<Published>>,
 }
 
-/// Agents that waited here in vain leave one after the other: all of them go to the master that was
-/// elected instead, and should not arrive there in one instant.
+/// Staggers the redirection of agents that waited here when another master was elected, so that
+/// they do not all reach the new leader at once.
 #[derive(Debug, Default)]
 struct Departures(Mutex<Option<Instant>>);
 
 impl Departures {
-    /// When the next one may leave.
+    /// The time at which the next agent may be redirected.
     fn next(&self) -> Instant {
         let mut latest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
-        // Evenly, and so twice as fast as those may come who draw their time.
+        // Evenly spaced, which allows twice the rate of agents that choose a random delay.
         let free = latest.map(|at| at + Duration::from_secs(1) / (2 * RETURNS_PER_SEC));
         let at = free.map_or(now, |free| free.max(now));
         *latest = Some(at);
@@ -61,12 +61,13 @@ impl Departures {
     }
 }
 
-/// The longest that an agent waits here for this master to lead: some elections.
+/// How long an agent may wait here for this master to become the leader: the time of a few
+/// elections.
 const AWAITED: Duration = Duration::from_secs(3);
 
 pub(super) type BoxStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// How long an answer waits for the first message beside it.
+/// How long the response headers wait for the first message, so that both are sent together.
 const FIRST_WORD: Duration = Duration::from_secs(1);
 
 pub(super) fn stopping() -> Status {
@@ -92,8 +93,8 @@ impl CoreService {
         }
     }
 
-    /// Agents that lost their leader wait until this master leads, so that they are all here when
-    /// it does, and what they say of their tasks, too.
+    /// Checks leadership, but first holds an agent that lost its leader until the election is
+    /// decided. If this master wins, all agents and their task reports are already here.
     pub(super) async fn open_soon(&self, metadata: &MetadataMap) -> Result<(), Status> {
         let lost = text(metadata, LOST);
         if lost.is_empty() {
@@ -115,8 +116,8 @@ impl CoreService {
         self.open()
     }
 
-    /// Refuses a stream that was meant for an earlier leadership: whoever opened it gave it up, and
-    /// what it says is old. One that names no term is let in.
+    /// Rejects a stream that was opened for an earlier term: the client has abandoned it, and its
+    /// messages are stale. A stream without a term is accepted.
     pub(super) fn meant_for_now(&self, metadata: &MetadataMap) -> Result<(), Status> {
         let named = text(metadata, TERM);
         let term = self.view.borrow().term;
@@ -130,7 +131,7 @@ impl CoreService {
         )))
     }
 
-    /// What an agent should know for the day on which this master is lost.
+    /// The metadata that an agent needs for failover if this master is lost.
     fn succession(&self) -> MetadataMap {
         let view = self.view.borrow();
         let mut metadata = MetadataMap::new();
@@ -147,13 +148,15 @@ impl CoreService {
         metadata
     }
 
-    /// Who leads, when this master does not: `host:port`, if it is known.
+    /// Returns `None` if this master is the leader, and otherwise the leader's `host:port` if it is
+    /// known.
     pub(super) fn leader_elsewhere(&self) -> Option<Option<String>> {
         let view = self.view.borrow();
         (!view.leading).then(|| view.leader.clone())
     }
 
-    /// Nothing is taken in, and so nothing is done, by a master that does not lead.
+    /// Fails unless this master is the leader, so that a follower accepts no input and takes no
+    /// action.
     pub(super) fn open(&self) -> Result<(), Status> {
         match self.leader_elsewhere() {
             Some(leader) => Err(not_leading(leader.as_deref())),
@@ -162,7 +165,7 @@ impl CoreService {
     }
 
     pub(super) fn routes(self, masters: MastersService) -> Routes {
-        // Peers may send large calls; replies are bounded by what the core makes.
+        // Peers may send large calls. Replies are bounded by what the core generates.
         Routes::new(masters.server())
             .add_service(AgentServer::new(self.clone()).max_decoding_message_size(CALL_LEN_MAX))
             .add_service(OperatorServer::new(self.clone()))
@@ -177,7 +180,7 @@ impl CoreService {
         self.exchange(|answer| Event::Ask(request, answer)).await
     }
 
-    /// Sends the loop an event that it answers.
+    /// Sends an event to the loop and waits for the reply.
     pub(super) async fn exchange(
         &self,
         event: impl FnOnce(oneshot::Sender<Answer>) -> Event,
@@ -195,7 +198,7 @@ impl CoreService {
         reply.map_err(refused)
     }
 
-    /// Reads from a peer until it or our side ends the stream, or he is not let in any more.
+    /// Reads from a peer until either side closes the stream or the peer's access is revoked.
     pub(super) fn read<T: Send + 'static, F: Future<Output = Input> + Send>(
         &self,
         mut from: Streaming<T>,
@@ -219,8 +222,8 @@ impl CoreService {
                     Ok(Some(message)) => message,
                     Ok(None) => break,
                     Err(status) => {
-                        // Of a connection that broke the peer knows more; what cannot be read at
-                        // all would come again and again, and nobody would know why.
+                        // The peer can diagnose a broken connection better. An undecodable message,
+                        // however, would be resent forever with no visible cause, so it is logged.
                         if matches!(status.code(), Code::OutOfRange | Code::Internal) {
                             warn!(%status, "cannot read a message from a framework or an agent");
                         }
@@ -233,13 +236,13 @@ impl CoreService {
                     return;
                 }
             }
-            // When the loop is gone there is nobody left to tell.
+            // If the loop has exited, there is nothing to notify.
             let _ = events.send(Event::Input(Box::new(closed))).await;
         });
     }
 }
 
-/// A refusal of the core as gRPC says it.
+/// Converts a rejection from the core to a gRPC status.
 pub(super) fn refused(refusal: Refusal) -> Status {
     match refusal {
         Refusal::NotFound(message) => Status::not_found(message),
@@ -254,7 +257,7 @@ pub(super) fn refused(refusal: Refusal) -> Status {
     }
 }
 
-/// The core gave an answer of another kind than was asked for.
+/// The error for a reply from the core whose type does not match the request.
 pub(super) fn mismatch() -> Status {
     Status::internal("the master's response does not match the request; this is a bug")
 }
@@ -289,7 +292,8 @@ impl Agent for CoreService {
         };
         let closed = Input::AgentClosed { conn };
         self.read(request.into_inner(), (dead, shut_out), said, closed);
-        // An agent registers at once: with its answer the headers are one packet, not two.
+        // An agent registers immediately, so waiting lets the headers and the reply share one
+        // packet.
         let _ = tokio::time::timeout(FIRST_WORD, outgoing.begun()).await;
         let mut response = Response::new(outgoing);
         *response.metadata_mut() = self.succession();

@@ -1,7 +1,7 @@
-//! The plain HTTP pages: `/metrics` and `/redirect`, and the way to Mesos' APIs.
+//! The plain HTTP endpoints `/metrics` and `/redirect`, and the routing to Mesos' APIs.
 //!
-//! A master that does not lead answers these itself and sends everything else to the leader, in
-//! Mesos' shape: 307 with a `Location` that has no scheme.
+//! A master that is not the leader serves these two itself and redirects everything else to the
+//! leader as Mesos does: 307 with a `Location` that has no scheme.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -45,7 +45,7 @@ pub(super) fn router(
         .route("/metrics", get(metrics))
         .route("/redirect", any(redirect))
         .with_state(service.clone());
-    // gRPC services refuse by themselves, with the leader's address in the status.
+    // The gRPC services reject calls themselves, with the leader's address in the status.
     let to_leader = axum::middleware::from_fn_with_state(service, to_leader);
     // Mesos' paths have prefixes and aliases, which a router cannot express.
     let mesos = axum::middleware::from_fn_with_state(Arc::new(api), mesos::serve);
@@ -88,7 +88,7 @@ pub(super) fn elsewhere(leader: Option<&str>, uri: &Uri) -> Response {
         .into_response()
 }
 
-/// Mesos' `/redirect`: whoever asks any master ends at the leader.
+/// Mesos' `/redirect`: every master redirects to the leader.
 async fn redirect(State(service): State<CoreService>) -> Response {
     match service.leader_elsewhere() {
         Some(leader) => elsewhere(leader.as_deref(), &Uri::from_static("/")),
@@ -141,7 +141,7 @@ fn page(text: Result<String, std::fmt::Error>) -> Response {
     }
 }
 
-/// All that a master knows which does not lead.
+/// The metrics of a master that is not the leader.
 fn render_follower() -> Result<String, std::fmt::Error> {
     let mut registry = Registry::default();
     let help = "Whether this master is the leader";
@@ -151,7 +151,8 @@ fn render_follower() -> Result<String, std::fmt::Error> {
     Ok(text)
 }
 
-/// Mesos' names with `_` for `/`; counters end in `_total`, as the text format asks.
+/// Uses Mesos' names with `_` in place of `/`. Counters end in `_total`, as the text format
+/// requires.
 fn render(metrics: &Metrics, roles: &[RoleView]) -> Result<String, std::fmt::Error> {
     let mut registry = Registry::default();
     role_metrics::register(&mut registry, roles);

@@ -1,4 +1,4 @@
-//! Becoming a member: asking the masters that are there.
+//! Joins a cluster through its existing masters.
 
 use std::time::Duration;
 
@@ -12,50 +12,51 @@ use tracing::info;
 use super::folder::{Folder, Home, Identity, RegistryError, new_id};
 use super::replica::{Credentials, Line, connect};
 
-/// How long a master that wants to join keeps asking.
+/// How long a new master retries its join request.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// The members have to agree, which takes a few milliseconds when most of them are there.
+/// The members must commit the change, which takes a few milliseconds if a quorum is up.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(300);
-/// How long masters may take to say that they are there. One that waits to join says nothing.
+/// How long to wait for a master's status. A master that is itself waiting to join does not
+/// respond.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
-/// A leader that changes while we follow the way to it.
+/// The maximum number of redirects, because the leader may change while they are followed.
 const HOPS_MAX: usize = 4;
 
-/// Why a master could not join.
+/// The reason that a master could not join.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// To join needs the secret.
+    /// Joining requires the cluster's secret.
     #[error(
         "joining requires the cluster's secret; copy the file `secret` from a master's data \
          directory and pass it with --secret-file"
     )]
     NoSecret,
-    /// The cluster said no.
+    /// The cluster rejected the request.
     #[error("master {address} rejected the request: {reason}")]
     Refused {
-        /// Who.
+        /// The master that rejected it.
         address: String,
-        /// Why, and what to do.
+        /// The reason and a remedy.
         reason: String,
     },
-    /// Nobody answered, or no leader was found.
+    /// No master responded, or no leader was found.
     #[error(
         "cannot join the cluster: {reason}; check that its masters are running and have a leader"
     )]
     Unreachable {
-        /// The last reason.
+        /// The last error.
         reason: String,
     },
-    /// The token was not taken.
+    /// The token was rejected.
     #[error("cannot join with this token: {0}")]
     Token(String),
-    /// The folder cannot be used.
+    /// The data directory is unusable.
     #[error(transparent)]
     Folder(#[from] RegistryError),
 }
 
-/// Becomes a member, or stays the one that the folder belongs to.
+/// Joins the cluster as a new member, or resumes as the member recorded in the data directory.
 pub(super) async fn join(
     folder: &Folder,
     known: Option<Home>,
@@ -87,7 +88,7 @@ pub(super) async fn join(
             Ok(folder.begin_joined(identity_in(&answer))?)
         }
         (Some(home), Ok(_)) => Ok(home),
-        // A member may start while the others are down: they may wait for it.
+        // A member may start while the others are down, because they may be waiting for it.
         (Some(home), Err(JoinError::Unreachable { .. })) => Ok(home),
         (Some(_), Err(error)) => Err(error),
         (None, answer) => Ok(folder.begin_joined(identity_in(&answer?))?),
@@ -100,7 +101,7 @@ fn identity_in(answer: &allot::JoinResponse) -> Identity {
     Identity::new(&answer.cluster_id, answer.id, members).succeeding(answer.succeeds.clone())
 }
 
-/// Whether one of these masters, other than the one at `address`, belongs to a cluster.
+/// Whether any of these masters, other than the one at `address`, belongs to a cluster.
 pub(super) async fn is_anybody(masters: &[String], address: &str, line: &Line) -> bool {
     let others = masters.iter().filter(|master| *master != address);
     let asked = others.map(async |master| {
@@ -117,7 +118,7 @@ async fn ask(
     credentials: &Credentials,
     masters: &[String],
 ) -> Result<allot::JoinResponse, JoinError> {
-    // A member that starts again does not wait for the others: they may be down as well.
+    // A restarting member does not wait for the others, because they may be down too.
     let patience = if credentials.cluster_id.is_empty() {
         PATIENCE
     } else {
@@ -149,7 +150,8 @@ async fn ask_one(
     let mut at = master.to_owned();
     for _ in 0..HOPS_MAX {
         if at == credentials.address {
-            // Known from before this master lost its folder; the others find out in a moment.
+            // This is stale information from before this master lost its data directory. The others
+            // will detect that shortly.
             let reason = "the other masters report this master as the leader".to_owned();
             return Err(JoinError::Unreachable { reason });
         }

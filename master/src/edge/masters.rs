@@ -1,8 +1,8 @@
-//! The service that masters, clients in search of the leader, and operators of the masters use.
+//! The `Masters` gRPC service: Raft transport, leader discovery and membership changes.
 //!
-//! Whoever speaks Raft must show the cluster's secret first, and only then is a byte of what it
-//! says looked at (after Nomad's CVE-2021-37218, where any certificate would do). In a
-//! secured cluster it never travels in the clear.
+//! A Raft peer must present the cluster's secret before any of its messages is parsed (see Nomad's
+//! CVE-2021-37218, where any certificate was sufficient). In a secured cluster the secret is never
+//! sent in plaintext.
 
 use std::path::Path;
 use std::pin::Pin;
@@ -34,18 +34,20 @@ use super::replica::{
     ADDRESS, ANSWERS, CLUSTER, Credentials, FROM, Handle, Overview, SECRET, TO, ToReplica, View,
 };
 
-/// The longest that a search for the leader may wait here.
+/// The longest that a leader lookup may wait here.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 /// The longest that a client may wait here for the masters or the CAs to change.
 const HOLD_MAX: Duration = Duration::from_secs(60);
-/// How long a change of the members may take before whoever asked is told that it may still come.
+/// How long a membership change may take before the caller gets a timeout. The change may still be
+/// committed later.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Raft's answers that may await a master; more are lost, as in a network.
+/// The maximum number of Raft responses queued for one master. Further ones are dropped, as a
+/// network might drop them.
 const ANSWERS_MAX: usize = 1024;
-/// Pieces of a backup.
+/// The size of a backup chunk.
 const CHUNK_LEN: usize = 256 * 1024;
 
-/// The service.
+/// The implementation of the `Masters` service.
 #[derive(Debug, Clone)]
 pub(super) struct MastersService {
     handle: Handle,
@@ -55,8 +57,10 @@ pub(super) struct MastersService {
     data_dir: Arc<Path>,
 }
 
-/// Waits until the master at `me` leads, or another than `unlike` (`host:port`, with or without
-/// `http://`); what is known then, whether it came in time or not.
+/// Waits until the master at `me` is the leader, or a leader other than `unlike` is known. Returns
+/// the current view, even after a timeout.
+///
+/// `unlike` is `host:port`, with or without `http://`.
 pub(super) async fn decided(
     view: &watch::Receiver<View>,
     me: &str,
@@ -70,7 +74,7 @@ pub(super) async fn decided(
     };
     let mut sees = view.clone();
     let found = sees.wait_for(|view| view.leading || other(view));
-    // An error: the master stops, and nothing more will come.
+    // An error means that the master is stopping and the view will not change again.
     let _ = tokio::time::timeout(wait, found).await;
     view.borrow().clone()
 }
@@ -79,7 +83,7 @@ fn stopping() -> Status {
     Status::unavailable("the master is stopping; connect to another")
 }
 
-/// What a master that does not lead answers; nothing was done.
+/// The error returned by a master that is not the leader. The request had no effect.
 pub(super) fn not_leading(leader: Option<&str>) -> Status {
     let Some(leader) = leader else {
         return Status::failed_precondition(format!(
@@ -93,7 +97,7 @@ pub(super) fn not_leading(leader: Option<&str>) -> Status {
     status
 }
 
-/// Takes the same time wherever the two differ.
+/// Compares in constant time, wherever the secrets differ.
 fn same_secret(given: &[u8], ours: &[u8]) -> bool {
     let mut differs = u8::from(given.len() != ours.len());
     for (at, byte) in ours.iter().enumerate() {
@@ -148,7 +152,7 @@ impl MastersService {
         )
     }
 
-    /// Returns when the revision differs from `known`, or this master stops leading.
+    /// Returns when the revision differs from `known`, or this master loses leadership.
     async fn revised(&self, known: &str) {
         let (mut view, mut table) = (self.handle.view.clone(), self.handle.table.clone());
         loop {
@@ -168,7 +172,7 @@ impl MastersService {
         }
     }
 
-    /// This master's disk and certificate.
+    /// Reports on this master's disk and certificate.
     async fn host_report(&self) -> Option<allot::HostReport> {
         let data_dir = Arc::clone(&self.data_dir);
         let credentials = self.credentials.line.certificates.clone();
@@ -176,7 +180,7 @@ impl MastersService {
         tokio::task::spawn_blocking(measure).await.ok()
     }
 
-    /// Only masters that know the secret come past here.
+    /// Admits only masters that present the secret.
     fn admit(&self, metadata: &MetadataMap) -> Result<(), Status> {
         let Some(secret) = &self.credentials.secret else {
             return Err(Status::permission_denied(
@@ -217,7 +221,7 @@ impl MastersService {
         }
     }
 
-    /// Waits until a change has happened.
+    /// Submits a membership change and waits until it is committed.
     async fn change(&self, change: Change) -> Result<(), Status> {
         let (answer, answered) = oneshot::channel();
         self.send(ToReplica::Change(change, answer)).await?;
@@ -233,7 +237,7 @@ impl MastersService {
         outcome.map_err(|error| self.refused(&error))
     }
 
-    /// The member that an operator means by a number or an address.
+    /// Finds a member by id or address.
     async fn named(&self, name: &str) -> Result<(u64, String), Status> {
         let overview = self.overview().await?;
         let number = u64::from_str_radix(name, 16).ok();
@@ -266,7 +270,7 @@ impl MastersService {
         ))
     }
 
-    /// What comes by a stream, until it ends; only after [`Self::admit`].
+    /// Forwards the Raft messages of a stream until it ends. Call it only after [`Self::admit`].
     async fn listen(
         &self,
         mut frames: Streaming<allot::RaftFrame>,
@@ -332,7 +336,8 @@ impl Masters for MastersService {
             }
         };
         let is_resigning = view.leading && self.handover.has_begun();
-        // A caller that waits takes "no leader" for a lost quorum. After an error it asks the others.
+        // A waiting caller treats "no leader" as a lost quorum. After an error it tries the other
+        // masters.
         if is_resigning && !view.alone && !wait.is_zero() && request.revision.is_none() {
             return Err(stopping());
         }
@@ -491,7 +496,8 @@ impl Masters for MastersService {
         &self,
         request: Request<Streaming<allot::RaftFrame>>,
     ) -> Result<Response<Self::DeliverStream>, Status> {
-        // Before the secret is asked for: whoever lost his folder has another one.
+        // This precedes the check of the secret, because a master that lost its data directory has
+        // a different secret.
         let replica = self.handle.inbox.clone();
         self.claims.look_into(&request, &self.credentials, replica);
         let metadata = request.metadata();
@@ -510,7 +516,7 @@ impl Masters for MastersService {
         let (answers, stream) = mpsc::channel(ANSWERS_MAX);
         self.send(ToReplica::Heard {
             from,
-            // A version that does not say it is where the log says.
+            // An older version does not send its address, so the address in the log is used.
             address: checked_address(text(metadata, ADDRESS)).ok(),
             answers: metadata.contains_key(ANSWERS).then(|| answers.downgrade()),
         })
@@ -518,7 +524,7 @@ impl Masters for MastersService {
         let (masters, frames) = (self.clone(), request.into_inner());
         tokio::spawn(async move {
             let listened = masters.listen(frames, from).await;
-            // Whoever spoke may have gone away.
+            // The sender may have disconnected.
             let _ = answers.send(listened.map(|()| frames::end())).await;
         });
         Ok(Response::new(ReceiverStream::new(stream)))
@@ -543,7 +549,7 @@ impl Masters for MastersService {
         tokio::spawn(async move {
             while !bytes.is_empty() {
                 let data = bytes.split_to(bytes.len().min(CHUNK_LEN));
-                // Whoever asked may have gone away.
+                // The caller may have disconnected.
                 if chunks.send(Ok(allot::BackupChunk { data })).await.is_err() {
                     return;
                 }

@@ -1,13 +1,14 @@
-//! Everything around the core that touches the world: sockets, disk and clock.
+//! The I/O layer around the core: sockets, disk and clock.
 //!
-//! [`start`] opens the folder (`folder`), joins a cluster if told to (`join`), binds the port, and
-//! runs two loops: `replica` owns this master's copy of the registry and decides with the other
-//! masters who leads; `driver` owns the core while this one does (`leadership`). Beside them a
-//! server (`grpc`, `operator`, `store`, `http`, `masters`) whose connections talk to the loops through bounded queues
-//! (`outbox`), and before each request somebody who asks whose it is (`access`). A page may stand on the
-//! same port (`mount`). `schedulers` takes the calls of frameworks from gRPC and from
-//! Mesos' HTTP APIs (`mesos`). `relay` carries connections to agents behind NAT. What to do is
-//! decided in [`super::core`] and [`super::replica`].
+//! [`start`] opens the data directory (`data_dir`), joins a cluster if configured to (`join`),
+//! binds the port, and runs two loops. `replica` owns this master's copy of the registry and takes
+//! part in leader election. `driver` owns the core while this master is the leader (`leadership`).
+//!
+//! A server (`grpc`, `operator`, `store`, `http`, `masters`) communicates with the loops through
+//! bounded queues (`outbox`), and `access` authenticates every request. The web UI can share the
+//! port (`mount`). `schedulers` receives framework calls from gRPC and from Mesos' HTTP APIs
+//! (`mesos`). `relay` carries connections to agents behind NAT. All decisions are made in
+//! [`super::core`] and [`super::replica`].
 
 mod access;
 mod claims;
@@ -71,68 +72,69 @@ pub use mount::{Mount, Visitor};
 use replica::{Credentials as Membership, Handle, Line, Parts, RaftThread, ToReplica};
 use schedulers::Schedulers;
 
-/// A window of 1 MiB a stream and 4 MiB a connection lets a burst of launches or updates through
+/// Windows of 1 MiB per stream and 4 MiB per connection let a burst of launches or updates through
 /// without a round trip for every 64 KiB.
 const STREAM_WINDOW: u32 = 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 4 * 1024 * 1024;
-/// Half-open connections are found by pings of HTTP/2.
+/// HTTP/2 pings detect half-open connections.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long another master may take to take over at a clean stop; less than it would need to find
-/// out by itself.
+/// How long a clean shutdown waits for another master to take over. It is shorter than the time
+/// that master would need to detect the loss itself.
 const RESIGN_GRACE: Duration = Duration::from_millis(500);
-/// How long requests in flight may take at a clean stop.
+/// How long a clean shutdown waits for requests in flight.
 const DRAIN_GRACE: Duration = Duration::from_secs(2);
-/// How long connections may take to close at a clean stop.
+/// How long a clean shutdown waits for connections to close.
 const STOP_GRACE: Duration = Duration::from_secs(2);
 
-/// Why a master did not start.
+/// An error that prevents a master from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The settings contradict each other.
+    /// The settings are inconsistent.
     #[error("invalid master configuration")]
     Config(#[source] ConfigError),
     /// The registry cannot be used.
     #[error(transparent)]
     Registry(#[from] RegistryError),
-    /// The port cannot be had.
+    /// The port cannot be bound.
     #[error(
         "the master cannot listen on {listen}; stop the process that uses this address, or \
          choose another port (0 selects a free one)"
     )]
     Bind {
-        /// The address asked for.
+        /// The requested address.
         listen: SocketAddr,
-        /// What the system said.
+        /// The operating system's error.
         #[source]
         source: std::io::Error,
     },
     /// The cluster cannot be joined.
     #[error("this master cannot join the cluster")]
     Join(#[source] JoinError),
-    /// A part of the master ended while it was starting.
+    /// A component of the master exited during startup.
     #[error("the master failed during startup: {0}")]
     Died(String),
 }
 
-/// Why a running master ended by itself.
+/// The reason that a running master stopped on its own.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// What must be durable cannot be written.
+    /// The registry log cannot be written.
     #[error(
         "the master stopped because it cannot write its registry; fix the disk and restart it: \
          no acknowledged write is lost"
     )]
     Log(#[source] StoreError),
-    /// The copy of the registry contradicts what the other masters have.
+    /// This master's copy of the registry conflicts with those of the other masters.
     #[error("the master stopped because its copy of the registry cannot be trusted")]
     Member(#[source] MemberError),
-    /// An operator removed it.
+    /// An operator removed this master from the cluster.
     #[error(
         "this master was removed from the cluster; start it with --join to rejoin as a new member"
     )]
     Removed,
-    /// It lost its folder and began a cluster of its own, while its old one works.
+    /// This master lost its data directory and bootstrapped a new cluster, while its previous
+    /// cluster is still running.
     #[error(
         "this master bootstrapped cluster {ours}, but cluster {theirs} (leader {leader}) lists \
          {here} as a member: the data directory was lost or replaced; to rejoin, start it with \
@@ -140,23 +142,23 @@ pub enum RunError {
          directory of one of those masters"
     )]
     Claimed {
-        /// The cluster that it began.
+        /// The id of the cluster that this master bootstrapped.
         ours: String,
-        /// Where the others expect it, `host:port`.
+        /// This master's address in the other cluster, as `host:port`.
         here: String,
-        /// The cluster that it belongs to.
+        /// The id of the cluster that this master belongs to.
         theirs: String,
-        /// Who leads that one, `host:port`.
+        /// That cluster's leader, as `host:port`.
         leader: String,
-        /// The masters there, separated by commas.
+        /// That cluster's masters, separated by commas.
         masters: String,
     },
-    /// A part of it died; a bug.
+    /// A component of the master failed. This is a bug.
     #[error("the master failed: {0}")]
     Died(String),
 }
 
-/// A master that serves. Dropping it ends it at once, as a crash would.
+/// A running master. Dropping it stops the master immediately, like a crash.
 #[derive(Debug)]
 pub struct Running {
     url: String,
@@ -172,20 +174,23 @@ pub struct Running {
     _raft: RaftThread,
 }
 
-/// Starts a master with the default allocation module; returns once it serves. One that is alone
-/// leads by then; others serve as soon as they can say who leads.
+/// Starts a master with the default allocation module, and returns once it is serving.
+///
+/// A single master is the leader by then. A master in a larger cluster serves as soon as it can
+/// report the leader.
 ///
 /// # Errors
-/// [`StartError`] when the settings contradict each other, the port is taken, the data folder
-/// cannot be used or the cluster cannot be joined.
+/// [`StartError`] if the settings are inconsistent, the port is in use, the data directory is
+/// unusable or the cluster cannot be joined.
 pub async fn start(config: Config) -> Result<Running, StartError> {
     start_with(config, || Box::new(Drf::default())).await
 }
 
-/// The same with another module: `make` gives a fresh one whenever this master begins to decide.
+/// Starts a master with a custom allocation module. `make` creates a new instance each time this
+/// master becomes the leader.
 ///
 /// # Errors
-/// As [`start`].
+/// See [`start`].
 pub async fn start_with(
     config: Config,
     make: impl Fn() -> Box<dyn Allocator> + Send + Sync + 'static,
@@ -193,10 +198,11 @@ pub async fn start_with(
     start_with_page(config, Box::new(make), |_| Router::new()).await
 }
 
-/// The same with a page on its port: `page` makes the routes `/` and `/ui/…`.
+/// Starts a master that also serves the web UI on its port. `page` builds the routes `/` and
+/// `/ui/…`.
 ///
 /// # Errors
-/// As [`start`].
+/// See [`start`].
 pub async fn start_with_page(
     config: Config,
     make: Box<dyn Fn() -> Box<dyn Allocator> + Send + Sync>,
@@ -245,7 +251,8 @@ async fn prepare(
         config.join = invitation.masters;
     }
     if found.is_none() && certificates.are_there() {
-        // It lost its folder; whom it belongs to stands beside its certificate.
+        // The data directory was lost. The addresses of the cluster's masters are stored with the
+        // certificate.
         let known = certificates.material().map(|held| held.masters);
         let known = known
             .into_iter()
@@ -399,10 +406,10 @@ async fn prepare(
     Ok((mount, Box::new(|page| Box::pin(serve(page)))))
 }
 
-/// This master's certificate, beside the registry.
+/// This master's certificate file, in the data directory.
 const CERTIFICATE_FILE: &str = "credentials.pem";
 
-/// The folder with what is in it.
+/// The locked data directory and its contents.
 struct Opened {
     folder: Folder,
     found: Option<Home>,
@@ -420,7 +427,7 @@ async fn open(config: &Config) -> Result<Opened, StartError> {
         let found = folder.open()?;
         let certificates = match Credentials::read(&file) {
             Ok(certificates) => certificates,
-            // A new one is made as soon as the registry is read.
+            // A new certificate is issued as soon as the registry is loaded.
             Err(_) => Credentials::kept_in(&file),
         };
         Ok(Opened {
@@ -436,7 +443,7 @@ async fn open(config: &Config) -> Result<Opened, StartError> {
         .map_err(StartError::Registry)
 }
 
-/// The names and addresses that stand in this master's certificate.
+/// The hostnames and addresses to include in this master's certificate.
 fn hosts(host: &str, bound: IpAddr) -> Vec<String> {
     let mut hosts = vec![
         host.to_owned(),
@@ -451,7 +458,7 @@ fn hosts(host: &str, bound: IpAddr) -> Vec<String> {
     hosts
 }
 
-/// Shows a token: this master gets a certificate and the masters' secret.
+/// Presents a join token to obtain a certificate and the masters' shared secret.
 async fn enroll(
     folder: &Folder,
     invitation: &Invitation,
@@ -474,9 +481,10 @@ async fn enroll(
     Ok(kept)
 }
 
-/// Agents and frameworks that lose their leader come to another master in one instant. Those that
-/// find the kernel's queue full try again only after a second, so it is as long as the kernel
-/// allows (`net.core.somaxconn`).
+/// The listen backlog, as large as the kernel allows (`net.core.somaxconn`).
+///
+/// Agents and frameworks that lose their leader all connect to another master at once, and those
+/// that find the accept queue full retry only after a second.
 const BACKLOG: u32 = 65_535;
 
 fn listen(address: SocketAddr) -> std::io::Result<tokio::net::TcpListener> {
@@ -484,7 +492,7 @@ fn listen(address: SocketAddr) -> std::io::Result<tokio::net::TcpListener> {
         SocketAddr::V4(_) => tokio::net::TcpSocket::new_v4()?,
         SocketAddr::V6(_) => tokio::net::TcpSocket::new_v6()?,
     };
-    // A master that restarts finds its port free although connections of the old one linger.
+    // Lets a restarted master bind its port while connections of the old process linger.
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
@@ -509,7 +517,7 @@ fn core_config(config: &Config, host: &str, address: SocketAddr) -> CoreConfig {
     let port = address.port();
     let info = MasterInfo {
         id: uuid::Uuid::new_v4().to_string(),
-        // In network order, whatever the machine's own.
+        // In network byte order, regardless of the host's.
         ip: u32::from_ne_bytes(ip.octets()),
         port: port.into(),
         pid: Some(format!("master@{ip}:{port}")),
@@ -542,26 +550,26 @@ fn core_config(config: &Config, host: &str, address: SocketAddr) -> CoreConfig {
 }
 
 impl Running {
-    /// Where it serves, `http://host:port`.
+    /// The master's URL, `http://host:port`.
     pub fn url(&self) -> &str {
         &self.url
     }
 
-    /// Whether others may join, because there is a secret.
+    /// Whether other masters can join, which requires a secret.
     pub fn is_joinable(&self) -> bool {
         self.secret.is_some()
     }
 
-    /// Whether its cluster has an authority.
+    /// Whether the cluster has a certificate authority (CA).
     pub fn is_secured(&self) -> bool {
         self.handle.table.borrow().access.is_secured()
     }
 
-    /// Waits until this master leads.
+    /// Waits until this master is the leader.
     async fn led(&mut self) -> Result<(), StartError> {
         let mut view = self.handle.view.clone();
         tokio::select! {
-            // An error means that the replica ended, which the other arm tells.
+            // An error means that the replica exited, which the other arm reports.
             Ok(_) = view.wait_for(|view| view.leading) => Ok(()),
             ended = &mut self.replica => Err(StartError::Died(match ended {
                 Ok(Ok(())) => "its replica stopped".to_owned(),
@@ -571,20 +579,22 @@ impl Running {
         }
     }
 
-    /// Stops cleanly: another master leads if there is one, frameworks and agents see their
-    /// streams end and keep their state, and all that was agreed on is on the disk.
+    /// Shuts down cleanly.
+    ///
+    /// Leadership moves to another master if there is one. The streams of frameworks and agents are
+    /// closed, and they keep their state. All committed records are on disk.
     pub async fn stop(mut self) {
         // Without a quorum, requests in flight are never answered.
         let _ = tokio::time::timeout(DRAIN_GRACE, self.handover.drain()).await;
         self.resign().await;
         let (done, stopped) = oneshot::channel();
         if self.events.send(Event::Stop(done)).await.is_ok() {
-            // An error means that the loop is gone already.
+            // An error means that the event loop has already exited.
             let _ = stopped.await;
         }
         self.handover.end();
         drop(self.shutdown.take());
-        // One that has ended may have been awaited by `wait` already.
+        // A finished server task may already have been awaited by `wait`.
         if !self.server.is_finished()
             && tokio::time::timeout(STOP_GRACE, &mut self.server)
                 .await
@@ -595,19 +605,19 @@ impl Running {
         }
         let (done, written) = oneshot::channel();
         if self.handle.inbox.send(ToReplica::Stop(done)).await.is_ok() {
-            // An error means that the replica is gone already.
+            // An error means that the replica has already exited.
             let _ = written.await;
         }
     }
 
-    /// Returns when nobody listens on the port any more, so that another master may.
+    /// Returns once the port is released, so that another master can bind it.
     async fn close_port(&mut self) {
         self.server.abort();
-        // An error only says that it was cut off.
+        // An error only means that the task was aborted.
         let _ = (&mut self.server).await;
     }
 
-    /// Another master need not wait for an election timeout.
+    /// Transfers leadership, so that the other masters need not wait for an election timeout.
     async fn resign(&self) {
         let mut view = self.handle.view.clone();
         let others = {
@@ -617,13 +627,14 @@ impl Running {
         if !others || self.handle.inbox.send(ToReplica::Resign).await.is_err() {
             return;
         }
-        // Clients that wait here are sent to the successor. Without one, it leads to its end.
+        // Clients that wait here are redirected to the successor. Without a successor, this master
+        // remains the leader until it stops.
         let me = self.url.trim_start_matches("http://");
         let succeeded = view.wait_for(|view| !view.leading && view.leader_seen_from(me).is_some());
         let _ = tokio::time::timeout(RESIGN_GRACE, succeeded).await;
     }
 
-    /// Returns only when the master ends by itself, with the reason.
+    /// Waits until the master stops on its own, and returns the reason.
     pub async fn wait(&mut self) -> RunError {
         let why = |ended: Result<Result<(), RunError>, tokio::task::JoinError>| match ended {
             Ok(Ok(())) => None,
@@ -631,14 +642,15 @@ impl Running {
             Err(join) => Some(RunError::Died(join.to_string())),
         };
         tokio::select! {
-            // The replica knows best: the core's loop ends with it.
+            // Prefer the replica's error: the core's loop exits whenever the replica does.
             biased;
             ended = &mut self.replica => {
                 why(ended).unwrap_or_else(|| RunError::Died("its replica stopped".to_owned()))
             }
             ended = &mut self.core => match why(ended) {
                 Some(error) => error,
-                // It ends with its replica, which is about to say why.
+                // The core exited because the replica is exiting, and the replica will report the
+                // reason.
                 None => match tokio::time::timeout(STOP_GRACE, &mut self.replica).await {
                     Ok(ended) => why(ended)
                         .unwrap_or_else(|| RunError::Died("its replica stopped".to_owned())),

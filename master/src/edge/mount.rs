@@ -1,5 +1,5 @@
-//! What a page on the master's port gets of the master: its rows, who visits, and ways to act in
-//! that one's name.
+//! The master's interface for the web UI on its port: cluster data, the caller's identity, and
+//! requests on the caller's behalf.
 
 use std::sync::Arc;
 
@@ -21,20 +21,21 @@ use super::replica::View;
 use crate::core::rows::{Survey, Surveyed};
 use crate::core::{Reply, Request};
 
-/// The master, to a page in its process.
+/// The handle through which the in-process web UI accesses the master.
 #[derive(Debug, Clone)]
 pub struct Mount {
     pub(super) core: CoreService,
     pub(super) security: Security,
     pub(super) view: watch::Receiver<View>,
-    /// The master's own routes, behind the gate.
+    /// The master's own routes, behind the authentication middleware.
     pub(super) gated: Router,
 }
 
-/// Whoever sent a request. Below `/ui` he has the right to view something.
+/// The sender of an HTTP request. Under `/ui`, the sender has the `view` permission on at least one
+/// object.
 #[derive(Clone)]
 pub struct Visitor {
-    /// Who he is, and what he may.
+    /// The sender's identity and permissions.
     pub caller: Caller,
     peer: Option<Peer>,
     authorization: Option<String>,
@@ -68,7 +69,8 @@ impl Visitor {
         self.has_session
     }
 
-    /// A call for [`Mount::operator`] as if he had sent it: with his rights, and in the audit log.
+    /// Builds a request for [`Mount::operator`] on the visitor's behalf. It is authorized and
+    /// audited as the visitor's own request.
     pub fn asks<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         if let Some(peer) = &self.peer {
@@ -82,10 +84,11 @@ impl Visitor {
 }
 
 impl Mount {
-    /// Rows of the whole cluster; who may see which is the page's to look at.
+    /// Queries rows for the whole cluster. The web UI must filter them by the visitor's
+    /// permissions.
     ///
     /// # Errors
-    /// This master does not lead, or there is no such task.
+    /// This master is not the leader, or the task does not exist.
     pub async fn survey(&self, survey: Survey) -> Result<Surveyed, Status> {
         match self.core.ask(Request::Survey(survey)).await? {
             Reply::Surveyed(surveyed) => Ok(surveyed),
@@ -96,7 +99,7 @@ impl Mount {
     /// The recent events, oldest first.
     ///
     /// # Errors
-    /// This master does not lead.
+    /// This master is not the leader.
     pub async fn events(&self) -> Result<Vec<Arc<allot::ClusterEvent>>, Status> {
         let past = allot::EventsRequest {
             replay: true,
@@ -108,31 +111,34 @@ impl Mount {
         }
     }
 
-    /// The operators' API, for what a [`Visitor`] asks.
+    /// A client of the operator API, for requests on behalf of a [`Visitor`].
     pub fn operator(&self) -> OperatorClient<Router> {
         OperatorClient::new(self.gated.clone())
     }
 
-    /// Who leads, when this master does not: `host:port`, if it is known.
+    /// Returns `None` if this master is the leader, and otherwise the leader's `host:port` if it is
+    /// known.
     pub fn leader_elsewhere(&self) -> Option<Option<String>> {
         self.core.leader_elsewhere()
     }
 
-    /// All masters, `host:port` each.
+    /// All masters, each as `host:port`.
     pub fn masters(&self) -> Vec<String> {
         self.view.borrow().masters.clone()
     }
 
-    /// Returns when the master has ended.
+    /// Returns when the master has stopped.
     pub async fn ended(&self) {
         self.core.events.closed().await;
     }
 
-    /// How to ask the process whose certificate names `audience` for a visitor: what to connect
-    /// with, which never shows the master's own certificate, and the value of `Authorization`.
+    /// Prepares a request on a visitor's behalf to the process whose certificate names `audience`.
+    ///
+    /// Returns the TLS credentials, which never include the master's own certificate, and the value
+    /// of the `Authorization` header.
     ///
     /// # Errors
-    /// The cluster's authority cannot be used.
+    /// The cluster's CA is unusable.
     pub fn on_behalf(
         &self,
         visitor: &Visitor,

@@ -1,7 +1,8 @@
-//! What operators ask and order over gRPC, each as far as his rights go.
+//! The operator gRPC service, with its permission checks.
 //!
-//! Lists show what somebody may see. What is done to a task or a framework needs a right in its role,
-//! and what is done to a role needs one in the role above it: nobody enlarges his own share.
+//! Lists contain only what the caller may view. An operation on a task or a framework requires a
+//! permission in its role. An operation on a role requires a permission in the parent role, so that
+//! callers cannot enlarge their own share.
 
 use std::sync::Arc;
 
@@ -19,7 +20,7 @@ use super::grpc::{BoxStream, CoreService, mismatch, stopping};
 use super::outbox::{Bound, outbox};
 use crate::core::{Reply, Request};
 
-/// Whether somebody may see what is of these roles.
+/// Whether the caller may view at least one of these roles.
 fn sees<'a>(call: &Call, mut roles: impl Iterator<Item = &'a String>) -> bool {
     roles.any(|role| call.caller.can(Right::View, Object::Role(role)))
 }
@@ -29,13 +30,13 @@ fn sees_task(call: &Call, task: &allot::TaskView) -> bool {
     (call.caller).can_access_task(Right::View, &task.id, &task.role, owner)
 }
 
-/// The role above: whoever operates that one decides on the shares below it.
+/// The parent role, whose operators control the shares of its children.
 pub(super) fn above(role: &str) -> Object<'_> {
     let above = role.rsplit_once('/').map(|(above, _)| above);
     above.map_or(Object::Cluster, Object::Role)
 }
 
-/// For whom resources are reserved.
+/// The role that a resource is reserved for.
 pub(super) fn reserved_for(resource: &mesos::Resource) -> &str {
     let innermost = resource.reservations.last().and_then(|r| r.role.as_deref());
     innermost.unwrap_or_else(|| resource.role())
@@ -63,7 +64,7 @@ impl CoreService {
         }
     }
 
-    /// Needs a right in the role of each task that is meant.
+    /// Requires a permission in the role of every matching task.
     async fn may_kill(&self, call: &Call, kill: &allot::KillTaskRequest) -> Result<(), Status> {
         call.about(format!("task {}", kill.task_id));
         if call.caller.can(Right::Run, Object::Cluster) {
@@ -93,7 +94,7 @@ impl CoreService {
         Ok(())
     }
 
-    /// Whether whoever sees a part of the cluster alone may hear why this is so.
+    /// Checks that a caller who can view only part of the cluster may see this explanation.
     async fn may_hear(&self, call: &Call, why: &allot::WhyResponse) -> Result<(), Status> {
         if call.caller.can(Right::View, Object::Cluster) || why.kind == "agent" {
             return Ok(());
@@ -161,7 +162,7 @@ impl Operator for CoreService {
         &self,
         _: Wire<allot::ListFrameworksRequest>,
     ) -> Result<Response<allot::ListFrameworksResponse>, Status> {
-        // All of them: whoever may use one has to find it.
+        // Unfiltered, because users must be able to find the frameworks that they may use.
         let frameworks = self.frameworks().await?;
         Ok(Response::new(allot::ListFrameworksResponse { frameworks }))
     }

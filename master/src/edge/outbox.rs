@@ -1,7 +1,7 @@
-//! The bounded queue between the loop and one peer.
+//! The bounded queue between the event loop and one peer.
 //!
-//! The loop never waits for a peer. A peer that lets more than the bound pile up is cut off and
-//! what was queued for it is dropped, so memory stays bounded whatever peers do.
+//! The loop never blocks on a peer. A peer whose queue exceeds the limit is disconnected and its
+//! queue is dropped, so memory stays bounded regardless of peer behaviour.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -12,7 +12,7 @@ use futures_util::Stream;
 use tokio::sync::oneshot;
 use tonic::Status;
 
-/// How much may await a peer.
+/// The limits of a peer's queue.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Bound {
     pub(super) items: usize,
@@ -20,13 +20,13 @@ pub(super) struct Bound {
 }
 
 impl Bound {
-    /// A reconciliation of 50,000 tasks fits, as does a minute of a busy agent's launches, and
-    /// twice as much as the core lets be on its way to one agent.
+    /// Large enough to reconcile 50,000 tasks, for a minute of a busy agent's launches, and for
+    /// twice the data that the core allows in flight to one agent.
     pub(super) const PEER: Self = Self {
         items: 65_536,
         bytes: 128 * 1024 * 1024,
     };
-    /// The whole replay and some time to read it.
+    /// Large enough for the whole event replay, plus the events that arrive while it is read.
     pub(super) const WATCHER: Self = Self {
         items: 20_000,
         bytes: 16 * 1024 * 1024,
@@ -37,10 +37,10 @@ impl Bound {
 struct State<T> {
     queue: VecDeque<(T, usize)>,
     bytes: usize,
-    /// The loop has said its last word; `Err` is told to the peer after the queue.
+    /// Set when the loop closes the stream. An `Err` is sent to the peer after the queued items.
     end: Option<Result<(), Status>>,
     waker: Option<Waker>,
-    /// The peer's side is gone.
+    /// Whether the peer's half was dropped.
     gone: bool,
 }
 
@@ -51,14 +51,14 @@ fn lock<T>(shared: &Shared<T>) -> MutexGuard<'_, State<T>> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The loop's end.
+/// The sending half, held by the event loop.
 #[derive(Debug)]
 pub(super) struct Outbox<T> {
     shared: Shared<T>,
     bound: Bound,
 }
 
-/// The peer's end: what tonic sends.
+/// The receiving half: the stream that tonic sends to the peer.
 #[derive(Debug)]
 pub(super) struct Outgoing<T> {
     shared: Shared<T>,
@@ -66,11 +66,11 @@ pub(super) struct Outgoing<T> {
     _alive: oneshot::Sender<()>,
 }
 
-/// The queue was full: the peer is cut off.
+/// The queue was full, so the peer is disconnected.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Overflow;
 
-/// A queue; the receiver resolves when the peer's end is dropped.
+/// Creates a queue. The returned oneshot receiver resolves when the peer's half is dropped.
 pub(super) fn outbox<T>(bound: Bound) -> (Outbox<T>, Outgoing<T>, oneshot::Receiver<()>) {
     let shared = Arc::new(Mutex::new(State {
         queue: VecDeque::new(),
@@ -116,7 +116,7 @@ impl<T> Outbox<T> {
         Ok(())
     }
 
-    /// Ends the stream after what is queued.
+    /// Ends the stream after the queued items.
     pub(super) fn end(&self, how: Result<(), Status>) {
         let mut state = lock(&self.shared);
         if state.end.is_none() {
@@ -125,7 +125,7 @@ impl<T> Outbox<T> {
         }
     }
 
-    /// Ends the stream now: what is queued is not said any more.
+    /// Ends the stream immediately and discards the queued items.
     pub(super) fn cut(&self, why: Status) {
         let mut state = lock(&self.shared);
         state.queue = VecDeque::new();
@@ -134,7 +134,7 @@ impl<T> Outbox<T> {
         wake(&mut state);
     }
 
-    /// Whether the peer's end was dropped.
+    /// Whether the peer's half was dropped.
     pub(super) fn is_gone(&self) -> bool {
         lock(&self.shared).gone
     }
@@ -154,7 +154,7 @@ fn wake<T>(state: &mut State<T>) {
     }
 }
 
-/// Tells whether a stream is still open, without keeping it open.
+/// Reports whether a stream is still open, without keeping it open.
 #[derive(Debug)]
 pub(super) struct Probe<T>(Shared<T>);
 
@@ -170,7 +170,7 @@ impl<T> Outgoing<T> {
         Probe(Arc::clone(&self.shared))
     }
 
-    /// Waits until there is something to say, or nothing more will come.
+    /// Waits until an item is queued or the stream has ended.
     pub(super) async fn begun(&self) {
         std::future::poll_fn(|cx| {
             let mut state = lock(&self.shared);

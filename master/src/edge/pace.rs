@@ -1,19 +1,20 @@
-//! How many proposals are under way at once.
+//! Limits the number of Raft proposals in flight.
 //!
-//! Each costs a message to every other master, one back from each, and a place in a sync. So only a
-//! few go out before the first of them is kept; what comes meanwhile becomes one larger proposal.
+//! Each proposal costs a message to every other master, a response from each, and a share of a disk
+//! sync. Only a few are therefore sent before the first is committed, and later ones are merged
+//! into one larger proposal.
 
 use std::collections::VecDeque;
 
 use crate::replica::leadership::{PROPOSAL_BYTES, Proposal};
 
-/// One that is being written and one that is on its way: neither a disk nor a wire rests.
+/// One proposal being written and one in transit, so that neither the disk nor the network is idle.
 const UNDER_WAY_MAX: usize = 2;
 
-/// Proposals of one leadership, in order.
+/// The proposals of one leadership, in order.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
-    /// Until when each of those under way counts: the last sequence in it.
+    /// The last sequence number of each proposal in flight.
     under_way: VecDeque<u64>,
     held: VecDeque<Proposal>,
 }
@@ -23,19 +24,19 @@ impl Pace {
         self.held.extend(proposals);
     }
 
-    /// Everything up to `sequence` is kept.
+    /// Records that everything up to `sequence` is committed.
     pub(super) fn on_committed(&mut self, sequence: u64) {
         while self.under_way.front().is_some_and(|last| *last <= sequence) {
             self.under_way.pop_front();
         }
     }
 
-    /// How many proposals are held or under way.
+    /// The number of proposals that are held or in flight.
     pub(super) fn n_uncommitted(&self) -> usize {
         self.held.len() + self.under_way.len()
     }
 
-    /// What may be proposed now.
+    /// The next proposal to send, if the limit allows one.
     pub(super) fn next(&mut self) -> Option<Proposal> {
         if self.under_way.len() >= UNDER_WAY_MAX {
             return None;
@@ -99,7 +100,7 @@ mod tests {
         assert_eq!(versions(pace.next()), [3, 4, 5]);
         assert!(pace.next().is_none());
         pace.hold(vec![proposal(6, 10)]);
-        // Kept with the second, but not with the third, whose last is 5.
+        // This commits the second proposal, but not the third, whose last sequence number is 5.
         pace.on_committed(4);
         assert_eq!(versions(pace.next()), [6]);
     }

@@ -1,4 +1,4 @@
-//! What each role holds and is promised, for `/metrics`.
+//! The allocation and quota of each role, for `/metrics`.
 
 use std::sync::atomic::AtomicU64;
 
@@ -9,7 +9,7 @@ use prometheus_client::registry::Registry;
 
 type Labelled = Family<Vec<(&'static str, String)>, Gauge<f64, AtomicU64>>;
 
-/// The library writes the values of labels as they are.
+/// Escapes a label value, which the library does not do.
 fn label(name: &'static str, value: &str) -> (&'static str, String) {
     let escaped = value.replace('\\', "\\\\").replace('"', "\\\"");
     (name, escaped.replace('\n', "\\n"))

@@ -1,5 +1,5 @@
-//! The way of a framework's calls into the core, for gRPC and HTTP alike: rate limit, permissions,
-//! and references to secrets. Also the gRPC `Scheduler` service.
+//! The path of framework calls into the core, shared by gRPC and HTTP: rate limiting, permissions
+//! and secret references. Also the gRPC `Scheduler` service.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -28,7 +28,7 @@ pub(super) struct Schedulers {
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) conn: ConnId,
-    /// The request that opened it.
+    /// The request that opened the stream.
     pub(super) opener: Arc<Call>,
     pub(super) subscription: Subscription,
 }
@@ -93,7 +93,7 @@ impl Schedulers {
         Ok(())
     }
 
-    /// The call as the core may see it. `request` is the request that carried it.
+    /// Authorizes a call and prepares it for the core. `request` is the request that carried it.
     pub(super) async fn prepare(
         &self,
         from: &Connection,
@@ -103,7 +103,8 @@ impl Schedulers {
         let has_mesos_semantics = from.subscription.has_mesos_semantics();
         let mut call = admit(request, call, has_mesos_semantics);
         from.subscription.note(&call);
-        // Shared frameworks may read every secret, and must not be made to by their users' input.
+        // Shared frameworks may read every secret, so their users' input must not be able to
+        // trigger such a read.
         if has_mesos_semantics && call.accept.is_some() {
             Box::pin(self.access.resolve_references(request, &mut call)).await;
         }

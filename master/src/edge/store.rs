@@ -1,8 +1,8 @@
-//! The store's gRPC service, and who watches its keys.
+//! The store's gRPC service and its watchers.
 //!
-//! The core says what changed, in order and once it is durable; here it is shown to those whose
-//! keys it concerns. A watcher is among them from the moment its first answer is given, so that it
-//! misses nothing and hears nothing twice.
+//! The core reports changes in order, once they are durable. This module sends them to the watchers
+//! of the affected keys. A watcher is registered at the moment its initial reply is produced, so it
+//! receives every change exactly once.
 
 use std::sync::Arc;
 
@@ -21,28 +21,32 @@ use crate::access::{Access, NAMESPACE, SECRETS_NAMESPACE};
 use crate::core::registry::{StoreRecord, StoredEntry};
 use crate::core::{Reply, Request};
 
-/// The most watches at once. Each standby of a framework has one, so this is far away; past it new
-/// ones are refused, because those that are there depend on theirs.
+/// The maximum number of concurrent watches.
+///
+/// Each framework standby has one, so normal use is far below the limit. Beyond it new watches are
+/// rejected, because existing clients depend on theirs.
 const WATCHERS_MAX: usize = 1000;
 
 impl Bound {
-    /// Some seconds of the busiest store; the values are shared with the store itself.
+    /// Enough for several seconds of the busiest store. The values share their memory with the
+    /// store.
     pub(super) const STORE_WATCHER: Self = Self {
         items: 16_384,
         bytes: 64 * 1024 * 1024,
     };
 }
 
-/// What waits to be read by a watcher; becomes messages as it is read.
+/// An item in a watcher's queue. It is converted to messages when it is read.
 #[derive(Debug)]
 pub(super) enum StoreNews {
-    /// What is there: bounded by the size of a namespace, and shared with it.
+    /// The current entries. They are bounded by the size of a namespace and share their memory with
+    /// it.
     Present(Vec<(Arc<str>, StoredEntry)>, u64),
-    /// A commit that changed some of its keys.
+    /// A commit that changed some of the watched keys.
     Changed(Arc<StoreRecord>, Arc<str>),
 }
 
-/// One who watches.
+/// One watch on a key prefix in a namespace.
 #[derive(Debug)]
 pub(super) struct Watcher {
     namespace: String,
@@ -50,7 +54,7 @@ pub(super) struct Watcher {
     outbox: Outbox<StoreNews>,
 }
 
-/// All who watch.
+/// All open watches.
 #[derive(Debug, Default)]
 pub(super) struct Watchers(Vec<Watcher>);
 
@@ -63,7 +67,7 @@ impl Watcher {
         }
     }
 
-    /// Ends it with what is wrong.
+    /// Ends the watch with an error.
     pub(super) fn end(&self, why: Status) {
         self.outbox.end(Err(why));
     }
@@ -75,7 +79,7 @@ impl Watcher {
 }
 
 impl Watchers {
-    /// Begins with the core's answer.
+    /// Registers a watcher, with the core's reply as its initial state.
     pub(super) fn add(&mut self, watcher: Watcher, answer: Answer) {
         let (entries, version) = match answer {
             Ok(Reply::Watched { entries, version }) => (entries, version),
@@ -94,7 +98,7 @@ impl Watchers {
         self.0.push(watcher);
     }
 
-    /// Shows a commit to those whose keys it changes.
+    /// Sends a commit to the watchers of the keys that it changes.
     pub(super) fn show(&mut self, change: &Arc<StoreRecord>) {
         self.0.retain(|watcher| {
             if watcher.outbox.is_gone() {
@@ -110,7 +114,7 @@ impl Watchers {
         });
     }
 
-    /// Ends all at once.
+    /// Aborts all watches.
     pub(super) fn cut(&mut self, why: impl Fn() -> Status) {
         for watcher in self.0.drain(..) {
             watcher.outbox.cut(why());
@@ -126,7 +130,7 @@ fn entry(key: String, entry: StoredEntry) -> allot::StoreEntry {
     }
 }
 
-/// The messages that a piece of news becomes.
+/// Converts a queued item to watch events.
 fn told(news: StoreNews) -> BoxStream<allot::StoreWatchEvent> {
     let message = |event| Ok(allot::StoreWatchEvent { event: Some(event) });
     match news {
@@ -203,8 +207,10 @@ fn may_use_stacks(call: &Call, key: &str) -> Result<(), Status> {
 }
 
 impl CoreService {
-    /// Whether a namespace is the caller's. One without an owner goes to the first caller who writes
-    /// to it, or who reads it without cluster-wide `run`: a watch must not outlive another's claim.
+    /// Checks that the caller owns a namespace.
+    ///
+    /// An unowned namespace is claimed by the first caller who writes to it, or who reads it
+    /// without cluster-wide `run`: a watch must not outlive another caller's claim.
     async fn owns(
         &self,
         call: &Call,

@@ -7,7 +7,7 @@ use allotment_types::Timestamp;
 
 use crate::core::ActivityCounts;
 
-/// As many as a timer of Mesos keeps.
+/// The same number of samples as a Mesos timer keeps.
 const SAMPLES_MAX: usize = 1000;
 
 /// Mesos' suffixes, with their ranks in ten-thousandths.

@@ -1,4 +1,4 @@
-//! What the log's entries and snapshots hold: records, and the time and place they come from.
+//! The encoding of log entries and snapshots: records, with their time and origin.
 
 use allotment_types::Timestamp;
 use bytes::Bytes;
@@ -6,27 +6,27 @@ use prost::Message;
 
 use crate::core::registry::{FORMAT, Record, Registry};
 
-/// One proposal of a leading master.
+/// One proposal of a leader.
 #[derive(Clone, PartialEq, Message)]
 pub struct Entry {
-    /// Which leadership of the master that proposed it; its own count.
+    /// The leadership of the proposing master, by that master's own count.
     #[prost(uint64, required, tag = "1")]
     pub epoch: u64,
-    /// Which proposal of that leadership.
+    /// The number of the proposal within that leadership.
     #[prost(uint64, required, tag = "2")]
     pub sequence: u64,
     /// The group's time, in nanoseconds since the Unix epoch.
     #[prost(uint64, required, tag = "3")]
     pub time: u64,
-    /// What changes.
+    /// The changes to the registry.
     #[prost(message, repeated, tag = "4")]
     pub records: Vec<Boxed>,
 }
 
-/// A record as a message of its own.
+/// A record wrapped in its own message.
 #[derive(Clone, PartialEq, Message)]
 pub struct Boxed {
-    /// Absent: written by a later version.
+    /// `None` if a later version wrote a record that this one does not know.
     #[prost(oneof = "Record", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
     pub record: Option<Record>,
 }
@@ -34,21 +34,21 @@ pub struct Boxed {
 /// The whole registry.
 #[derive(Clone, PartialEq, Message)]
 pub struct Snapshot {
-    /// [`FORMAT`] of whoever wrote it.
+    /// The [`FORMAT`] of the master that wrote it.
     #[prost(uint64, required, tag = "1")]
     pub format: u64,
     /// The group's time, in nanoseconds since the Unix epoch.
     #[prost(uint64, required, tag = "2")]
     pub time: u64,
-    /// Records that add up to it.
+    /// The records that rebuild the registry.
     #[prost(message, repeated, tag = "3")]
     pub records: Vec<Boxed>,
 }
 
-/// Why an entry or a snapshot cannot be taken in.
+/// The reason why an entry or a snapshot cannot be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EntryError {
-    /// Not what a master wrote.
+    /// The bytes are not valid output of a master.
     #[error("it is unreadable: {0}")]
     Unreadable(#[from] prost::DecodeError),
     /// A later version wrote it.
@@ -78,7 +78,7 @@ fn unboxed(records: Vec<Boxed>) -> Result<Vec<Record>, EntryError> {
         .ok_or(EntryError::UnknownRecord)
 }
 
-/// An entry's bytes.
+/// Encodes a log entry.
 pub fn encode(epoch: u64, sequence: u64, time: Timestamp, records: Vec<Record>) -> Bytes {
     let entry = Entry {
         epoch,
@@ -89,7 +89,7 @@ pub fn encode(epoch: u64, sequence: u64, time: Timestamp, records: Vec<Record>) 
     entry.encode_to_vec().into()
 }
 
-/// An entry's records, and where they come from.
+/// Decodes a log entry into its epoch, sequence, time and records.
 ///
 /// # Errors
 /// [`EntryError`].
@@ -99,7 +99,7 @@ pub fn decode(data: Bytes) -> Result<(u64, u64, Timestamp, Vec<Record>), EntryEr
     Ok((entry.epoch, entry.sequence, time, unboxed(entry.records)?))
 }
 
-/// A snapshot's bytes. Takes a while for a large registry: keep it off the loop.
+/// Encodes a snapshot. This is slow for a large registry, so do not call it on the loop.
 pub fn encode_registry(registry: Registry, time: Timestamp) -> Bytes {
     let snapshot = Snapshot {
         format: FORMAT,
@@ -109,7 +109,7 @@ pub fn encode_registry(registry: Registry, time: Timestamp) -> Bytes {
     snapshot.encode_to_vec().into()
 }
 
-/// The registry in a snapshot, and when it was made.
+/// Decodes a snapshot into the registry and the time of the snapshot.
 ///
 /// # Errors
 /// [`EntryError`].
@@ -201,7 +201,7 @@ mod tests {
         ]
     }
 
-    /// Whoever adds a kind of record meets this match, and adds one to `records` and its tag to
+    /// A new kind of record breaks this match. Add an example to `records` and its tag to
     /// [`Boxed`].
     fn tag(record: &Record) -> u32 {
         match record {

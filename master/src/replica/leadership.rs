@@ -1,8 +1,9 @@
-//! One leadership of this master: its core, and what the core wants done once the masters agreed.
+//! One leadership of this master: its core, and the effects that wait for the core's records to
+//! commit.
 //!
-//! The core goes on while its records are on their way; what it wants done waits here, in order,
-//! until the records before it are committed and the lease is valid. When the leadership ends all
-//! of it is dropped: nobody was told anything that might not be so.
+//! The core continues while its records are being replicated. Its effects wait here, in order,
+//! until the records before them are committed and the lease is valid. When the leadership ends
+//! they are all dropped, so no peer has received anything uncommitted.
 
 use std::collections::VecDeque;
 
@@ -13,7 +14,8 @@ use super::entry::Boxed;
 use crate::core::registry::Record;
 use crate::core::{Core, Effect};
 
-/// How many turns may wait for their records; beyond it the loop takes no more in.
+/// The maximum number of turns that wait for their records. Beyond it the loop accepts no more
+/// input.
 const WAITING_MAX: usize = 256;
 /// Records beyond this many bytes go into another proposal.
 pub(crate) const PROPOSAL_BYTES: usize = 1024 * 1024;
@@ -21,35 +23,36 @@ pub(crate) const PROPOSAL_BYTES: usize = 1024 * 1024;
 /// A proposal for the replica.
 #[derive(Debug)]
 pub struct Proposal {
-    /// Which leadership.
+    /// The leadership that makes the proposal.
     pub epoch: u64,
-    /// Counts up within the leadership.
+    /// Increases within the leadership.
     pub sequence: u64,
-    /// Kept together.
+    /// The records, committed atomically.
     pub records: Vec<Record>,
     /// Their encoded length.
     pub bytes: usize,
 }
 
-/// A core and what it waits for.
+/// A core and its effects that wait for a commit.
 #[derive(Debug)]
 pub struct Leadership {
-    /// Decides.
+    /// The state machine that makes the decisions.
     pub core: Core,
     /// Raft's term.
     pub term: u64,
-    /// Names this leadership.
+    /// Identifies this leadership.
     pub epoch: u64,
-    /// The group's time, and the machine's at the same moment.
+    /// The group's time, and the machine's time at the same moment.
     time: (Timestamp, Timestamp),
     proposed: u64,
     committed: u64,
-    /// The proposal to wait for, and what to do then.
+    /// Each proposal to wait for, with the effects to perform once it commits.
     waiting: VecDeque<(u64, Vec<Effect>)>,
 }
 
 impl Leadership {
-    /// A leadership that begins at `time`: the group's, and the machine's at the same moment.
+    /// Creates a leadership that begins at `time`: the group's time, and the machine's time at the
+    /// same moment.
     pub fn new(core: Core, term: u64, epoch: u64, time: (Timestamp, Timestamp)) -> Self {
         Self {
             core,
@@ -72,17 +75,17 @@ impl Leadership {
         self.time.1 + at.since(self.time.0)
     }
 
-    /// Whether more may be taken in.
+    /// Whether more input may be accepted.
     pub fn has_room(&self) -> bool {
         self.waiting.len() < WAITING_MAX
     }
 
-    /// Whether everything that the core wanted done was handed out.
+    /// Whether all of the core's effects have been released.
     pub fn is_settled(&self) -> bool {
         self.waiting.is_empty()
     }
 
-    /// Takes the outcome of a turn; returns what to propose.
+    /// Queues the effects of a turn, and returns the proposals for its records.
     pub fn hold(&mut self, effects: Effects<Record, Effect>) -> Vec<Proposal> {
         let Effects { persist, then } = effects;
         let mut proposals = Vec::new();
@@ -101,14 +104,14 @@ impl Leadership {
         proposals
     }
 
-    /// The replica says that proposals up to `sequence` are kept.
+    /// Records that the proposals up to `sequence` are committed.
     pub fn on_committed(&mut self, epoch: u64, sequence: u64) {
         if epoch == self.epoch {
             self.committed = self.committed.max(sequence);
         }
     }
 
-    /// What may be done now, the oldest first.
+    /// The oldest effects whose records are committed.
     pub fn next_ready(&mut self) -> Option<Vec<Effect>> {
         let (sequence, _) = self.waiting.front()?;
         if *sequence > self.committed {
@@ -118,7 +121,7 @@ impl Leadership {
     }
 }
 
-/// Splits what one entry of the log should not carry; each portion with its encoded length.
+/// Splits records into batches that fit into one log entry, each with its encoded length.
 fn in_portions(records: Vec<Record>) -> Vec<(Vec<Record>, usize)> {
     let mut portions = Vec::new();
     let mut portion = Vec::new();

@@ -1,9 +1,10 @@
-//! One master's copy of the registry, as a state machine: the replicated log's member, and the
-//! registry that the log adds up to.
+//! One master's replica of the registry, as a state machine: the Raft member, and the registry that
+//! results from the log.
 //!
-//! It decides when the master's core lives: [`Effect::Lead`] hands over the registry and the
-//! group's time, and from then on the core's records come back as [`Input::Propose`] and go on
-//! once [`Effect::Committed`] says so; [`Effect::Follow`] ends it. No socket, clock or thread.
+//! It determines the lifetime of the master's core. [`Effect::Lead`] hands over the registry and
+//! the group's time. From then on the core's records arrive as [`Input::Propose`] and take effect
+//! after [`Effect::Committed`]. [`Effect::Follow`] ends the core. The replica uses no socket, clock
+//! or thread.
 
 pub mod entry;
 pub mod leadership;
@@ -17,78 +18,78 @@ use bytes::Bytes;
 
 use super::core::registry::{Record, Registry};
 
-/// A fact that arrives.
+/// An input of the replica.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Input {
-    /// Something for the log's member.
+    /// An input for the Raft member.
     Raft(raft::Input),
-    /// The core wants these records kept.
+    /// The core proposes records to persist.
     Propose {
-        /// From [`Effect::Lead`]; those of an earlier leadership are dropped.
+        /// From [`Effect::Lead`]. Proposals of an earlier leadership are dropped.
         epoch: u64,
-        /// Counts up within the leadership.
+        /// Increases within the leadership.
         sequence: u64,
-        /// The records of a turn or of several, kept together.
+        /// The records of one or more turns, committed atomically.
         records: Vec<Record>,
     },
 }
 
-/// What the edge is to do, in order.
+/// An action for the edge to perform, in order.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
-    /// Send to another master; it may get lost.
+    /// Send a message to another master. It may be lost.
     Send(Box<allot::RaftMessage>),
-    /// Make durable, then say [`raft::Input::Persisted`].
+    /// Persist the write, then report [`raft::Input::Persisted`].
     Write(raft::Write),
-    /// Encode this registry with [`entry::encode_registry`] and say
+    /// Encode this registry with [`entry::encode_registry`], then report
     /// [`raft::Input::SnapshotMade`].
     Encode(Box<Registry>, Timestamp),
-    /// This master leads: make a core.
+    /// This master is the leader: create a core.
     Lead {
-        /// Names this leadership.
+        /// Identifies this leadership.
         epoch: u64,
-        /// Raft's term, which fences what older leaders still say.
+        /// The Raft term, which fences messages from earlier leaders.
         term: u64,
-        /// What the core begins with.
+        /// The core's initial state.
         registry: Box<Registry>,
-        /// The group's time now.
+        /// The group's current time.
         time: Timestamp,
     },
-    /// This master does not lead: drop the core and what it was about to do.
+    /// This master is not the leader: drop the core and its pending effects.
     Follow,
-    /// What was proposed up to here is kept, whatever happens.
+    /// All proposals up to this one are committed and durable.
     Committed {
-        /// Which leadership.
+        /// The leadership that made the proposals.
         epoch: u64,
-        /// The last proposal.
+        /// The last committed proposal.
         sequence: u64,
     },
-    /// Until when the core may act, on the clock of the inputs.
+    /// The time until which the core may act, on the clock of the inputs.
     Lease(Timestamp),
-    /// The leader or the members changed.
+    /// The leader or the membership changed.
     Changed,
-    /// A message made no sense; log it.
+    /// An invalid message was rejected. Log the reason.
     Refused(String),
     /// The master must stop.
     Failed(MemberError),
 }
 
-/// A member and its registry.
+/// A Raft member and its registry.
 #[derive(Debug)]
 pub struct Replica {
     member: Member,
     registry: Registry,
-    /// Counts leaderships; the current one while `leading`.
+    /// Counts leaderships. Identifies the current one while `leading`.
     epoch: u64,
     leading: bool,
     failed: bool,
 }
 
 impl Replica {
-    /// A copy that starts at `now` with what its store remembers.
+    /// Creates a replica at `now` from the state that its store recovered.
     ///
     /// # Errors
-    /// [`MemberError`] when the store contradicts itself.
+    /// [`MemberError`] if the store is inconsistent.
     pub fn new(
         config: raft::Config,
         now: Timestamp,
@@ -112,12 +113,12 @@ impl Replica {
         self.member.next_deadline()
     }
 
-    /// Whether a core lives here.
+    /// Whether this master is the leader and has a core.
     pub fn is_leading(&self) -> bool {
         self.leading
     }
 
-    /// The log's member, to look at.
+    /// The Raft member, for inspection.
     pub fn member(&self) -> &Member {
         &self.member
     }
@@ -127,7 +128,7 @@ impl Replica {
         &self.registry
     }
 
-    /// Takes one fact in. `now` is the machine's time at the start, monotonic from there on.
+    /// Processes one input. `now` starts at the machine's time and is monotonic from then on.
     pub fn step(&mut self, now: Timestamp, input: Input) -> Vec<Effect> {
         let mut out = Vec::new();
         if self.failed {
@@ -152,10 +153,10 @@ impl Replica {
         out
     }
 
-    /// Proposes a change of the members; [`Effect::Changed`] tells when it has happened.
+    /// Proposes a membership change. [`Effect::Changed`] reports when it has taken effect.
     ///
     /// # Errors
-    /// [`ChangeError`] when it makes no sense now.
+    /// [`ChangeError`] if the change is not possible now.
     pub fn change(&mut self, now: Timestamp, change: &Change) -> Result<Vec<Effect>, ChangeError> {
         let effects = self.member.change(now, change)?;
         let mut out = Vec::new();
@@ -185,7 +186,7 @@ impl Replica {
                     out.push(Effect::Changed);
                 }
                 raft::Effect::Lease(until) => out.push(Effect::Lease(until)),
-                // Whoever proposed cannot know any more what became of its records.
+                // The core can no longer learn the outcome of its proposals.
                 raft::Effect::Dropped => self.unlead(out),
                 raft::Effect::Members => out.push(Effect::Changed),
                 raft::Effect::Refused(reason) => out.push(Effect::Refused(reason)),
@@ -224,8 +225,8 @@ impl Replica {
         for record in records {
             self.registry.apply(record);
         }
-        // While this master leads nobody else's entries are applied, and an earlier leadership of
-        // its own has another number.
+        // While this master is the leader, no other master's entries are applied, and its own
+        // earlier leaderships have other epochs.
         if self.leading && epoch == self.epoch {
             out.push(Effect::Committed { epoch, sequence });
         }
@@ -258,7 +259,7 @@ mod tests {
     use allotment_raft::store::{First, MemoryFolder, Store};
     use std::time::Duration;
 
-    /// A master alone, whose disk is done when the test says so.
+    /// A single master whose writes complete when the test chooses.
     struct Alone {
         replica: Replica,
         store: Store,
@@ -287,7 +288,7 @@ mod tests {
             (alone, effects)
         }
 
-        /// Sets the writes aside.
+        /// Queues the writes and returns the other effects.
         fn keep(&mut self, effects: Vec<Effect>) -> Vec<Effect> {
             let mut rest = Vec::new();
             for effect in effects {
@@ -354,7 +355,8 @@ mod tests {
         assert!(alone.propose(0, 2, "of an earlier leadership").is_empty());
         assert!(alone.writes.is_empty());
 
-        // What was committed is handed to the next leadership; what was not on the disk is not.
+        // The next leadership receives the committed records, but not those that never reached the
+        // disk.
         alone.propose(1, 2, "lost");
         folder.crash(0, false);
         let (mut alone, _) = Alone::start(&folder);

@@ -1,5 +1,5 @@
-//! Several masters over real sockets, in one process: they elect, replicate, refuse and return.
-//! Processes that are killed and stopped are in `cli/tests/e2e/masters.rs`.
+//! Several masters over real sockets, in one process: election, replication, rejection and
+//! rejoining. Tests that kill and suspend processes are in `cli/tests/e2e/masters.rs`.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -55,7 +55,7 @@ async fn join(folder: &Path, to: &Running) -> Running {
     start(config).await.unwrap()
 }
 
-/// Starts again what was dropped, as soon as its last write has ended.
+/// Restarts a dropped master as soon as its last write has finished.
 async fn again(folder: &Path, join: Vec<String>) -> Running {
     let started = async {
         loop {
@@ -90,7 +90,7 @@ async fn status(master: &Running) -> allot::MasterStatus {
     asked.unwrap().into_inner()
 }
 
-/// Waits until `master` says so of itself.
+/// Waits until the status of `master` satisfies the predicate.
 async fn until(master: &Running, what: impl Fn(&allot::MasterStatus) -> bool) {
     let waited = async {
         while !what(&status(master).await) {
@@ -106,7 +106,7 @@ fn voters(status: &allot::MasterStatus) -> usize {
     status.masters.iter().filter(|m| m.role == "voter").count()
 }
 
-/// Where the one of these leads that does, once it does.
+/// Waits until one of these masters is the leader, and returns its URL.
 async fn leader_of(masters_left: &[&Running]) -> String {
     let found = async {
         loop {
@@ -171,14 +171,14 @@ async fn what_a_leader_acknowledged_is_there_under_the_next_one() {
     assert_eq!(keys(&leader).await, ["before"]);
     put(&leader, "after", "2").await.unwrap();
 
-    // Back on its folder, at another port, it learns what it missed and tells where it is.
+    // Restarted on its directory at another port, it catches up and announces its new address.
     let first = again(a.path(), Vec::new()).await;
     let here = address(&first);
     until(&first, |status| {
         status.masters.iter().any(|m| m.address == here) && status.leader.is_some()
     })
     .await;
-    // A clean stop hands over, and the one that was away can lead.
+    // A clean stop transfers the leadership, and the restarted master can take it.
     let (leading, following) = if leader == second.url() {
         (second, third)
     } else {
@@ -236,7 +236,7 @@ async fn an_exchanged_disk_and_a_removed_master_come_back_as_new_members() {
     until(&first, |status| voters(status) == 3).await;
     put(first.url(), "k", "v").await.unwrap();
 
-    // The same address, an empty folder.
+    // The same address, with an empty directory.
     let place = address(&third).parse().unwrap();
     let old = status(&third).await.id;
     third.stop().await;
@@ -252,7 +252,7 @@ async fn an_exchanged_disk_and_a_removed_master_come_back_as_new_members() {
     })
     .await;
 
-    // Removed: it stops by itself and says why.
+    // A removed master stops by itself and reports why.
     let mut second = second;
     let gone = address(&second);
     let mut client = masters(&first).await;
@@ -284,7 +284,7 @@ async fn a_master_that_lost_its_folder_ends_before_it_serves_a_cluster_of_its_ow
     first.stop().await;
     leader_of(&[&second, &third]).await;
 
-    // Its own command line, but nothing in its folder; the secret is another one, too.
+    // The same command line, but with an empty directory and a different secret.
     let empty = tempfile::tempdir().unwrap();
     let lost = |join: Vec<String>, secret: &str| Config {
         listen: place,
@@ -303,7 +303,7 @@ async fn a_master_that_lost_its_folder_ends_before_it_serves_a_cluster_of_its_ow
         );
     }
 
-    // Beside `join` the same command line brings it back.
+    // With `join` added, the same command line makes it rejoin.
     let all = vec![place.to_string(), address(&second), address(&third)];
     let first = start(lost(all, SECRET)).await.unwrap();
     assert_eq!(status(&first).await.cluster_id, cluster);
@@ -316,7 +316,8 @@ async fn bootstrap_beside_join_begins_a_cluster_when_nobody_is_there() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let alone = Config {
         bootstrap: true,
-        // One of them waits to join, as this test's does not, and nobody listens at the other.
+        // One address is silent, like a master that waits to join, and nothing listens at the
+        // other.
         join: vec![
             silent.local_addr().unwrap().to_string(),
             "127.0.0.1:9".to_owned(),
@@ -388,7 +389,7 @@ async fn strangers_and_members_of_other_clusters_are_refused() {
         "{error:#}"
     );
 
-    // Not a byte of Raft without the secret.
+    // No Raft data is accepted without the secret.
     let mut client = masters(&first).await;
     let frame = allot::RaftFrame {
         data: "anything".into(),
@@ -398,7 +399,7 @@ async fn strangers_and_members_of_other_clusters_are_refused() {
     let refused = client.deliver(speak).await.unwrap_err();
     assert_eq!(refused.code(), Code::PermissionDenied);
 
-    // The right secret, but a folder of another cluster.
+    // The correct secret, but the directory of another cluster.
     begin(c.path()).await.stop().await;
     let other = Config {
         join: vec![address(&first)],
@@ -411,7 +412,7 @@ async fn strangers_and_members_of_other_clusters_are_refused() {
     );
 }
 
-/// The stream by which the member of that number speaks Raft to `master`, and what it hears.
+/// Opens a Raft stream to `master` as the member `from`. Returns the sender and the responses.
 async fn speak(
     master: &Running,
     from: u64,
@@ -443,7 +444,7 @@ fn framed(message: &allot::RaftMessage) -> allot::RaftFrame {
 async fn a_master_is_answered_by_the_stream_on_which_it_asks() {
     let [a, _, _] = folders();
     let first = begin(a.path()).await;
-    // Nobody is there: only its own stream leads to this member.
+    // Nothing listens at this address, so the member is reachable only through its own stream.
     let add = allot::AddMaster {
         address: "127.0.0.1:9".to_owned(),
         keep_learner: true,
@@ -459,10 +460,10 @@ async fn a_master_is_answered_by_the_stream_on_which_it_asks() {
         .find(|m| m.role == "learner")
         .unwrap()
         .id;
-    // What believes itself a leader of an older term is told of the newer one.
+    // A member that considers itself the leader of an older term is informed of the newer one.
     assert!(seen.term > 1);
     let heartbeat = allot::RaftMessage {
-        // MsgHeartbeat; the answer is a MsgAppendResponse.
+        // `MsgHeartbeat`. The response is a `MsgAppendResponse`.
         kind: 8,
         to: seen.id,
         from: learner,
@@ -517,7 +518,7 @@ async fn a_backup_becomes_a_new_cluster_with_all_that_was_there() {
     assert_eq!(keys(restored.url()).await, ["k"]);
     let ids = (status(&first).await, status(&restored).await);
     assert_ne!(ids.0.cluster_id, ids.1.cluster_id);
-    // Whoever belonged to the old cluster belongs to the new one, whichever of its masters he asks.
+    // A component of the old cluster belongs to the new one, whichever master it connects to.
     let c = tempfile::tempdir().unwrap();
     restored.stop().await;
     let restored = Config {
@@ -537,8 +538,8 @@ async fn a_backup_becomes_a_new_cluster_with_all_that_was_there() {
     }
 }
 
-/// Opens an agent's session at a master: who is to lead after that one, and its first message.
-/// `lost` are the leader that the agent lost and its cluster.
+/// Opens an agent session at a master. Returns that master's successor and its first message.
+/// `lost` holds the leader that the agent lost, and its cluster.
 async fn register(url: &str, lost: Option<[&str; 2]>) -> Result<(String, FromMaster), Status> {
     let info = mesos::AgentInfo {
         hostname: "a1".to_owned(),
@@ -604,7 +605,7 @@ async fn agents_wait_at_the_successor_of_a_lost_leader_until_it_leads() {
 
     let lost = first.url().to_owned();
     let lost = Some([lost.as_str(), cluster.as_str()]);
-    // They come while the first one leads, which it does until it is gone.
+    // The agents connect while the first master is still the leader, before it is stopped.
     let (at_successor, at_other, ()) = tokio::join!(
         register(successor.url(), lost),
         register(other.url(), lost),
@@ -613,7 +614,7 @@ async fn agents_wait_at_the_successor_of_a_lost_leader_until_it_leads() {
             drop(first);
         },
     );
-    // On a machine that stands still for a while the other one may be elected.
+    // If the machine stalls for a while, the other master may be elected.
     let (accepted, refused, leads) = match (at_successor, at_other) {
         (Ok(accepted), Err(refused)) => (accepted, refused, successor),
         (Err(refused), Ok(accepted)) => (accepted, refused, other),

@@ -15,7 +15,7 @@ use super::problem::{Answer, Problem};
 use super::remote::{items, text};
 use crate::model::listing::{Filter, passes};
 
-/// Marathon's API, which the browser may not ask at another address.
+/// Proxies Marathon's API, which the browser may not call at another origin.
 pub(super) async fn marathon(
     visit: Visit,
     method: Method,
@@ -81,7 +81,7 @@ async fn rows(visit: &Visit) -> Result<Vec<Value>, Problem> {
         services.get("/v2/pods/::status"),
         services.get("/v2/why"),
     );
-    // An older version knows apps alone.
+    // An older version supports only apps.
     let (apps, pods, why) = (apps?, pods.unwrap_or_default(), why.unwrap_or_default());
     let apps = items(&apps["apps"]).iter().map(app_row);
     let all = apps.chain(items(&pods).iter().map(pod_row));

@@ -1,4 +1,4 @@
-//! The files of `web/`, which the program holds.
+//! The files of `web/`, embedded in the binary.
 
 use std::io::Write as _;
 
@@ -11,7 +11,8 @@ use super::problem::Problem;
 
 const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/web.rs"));
 
-/// In a debug build `ALLOT_PAGE_FOLDER` names a folder to read instead: save, and reload.
+/// In a debug build, `ALLOT_PAGE_FOLDER` names a directory to read instead, so that edits show on
+/// reload.
 fn content(name: &str) -> Option<Vec<u8>> {
     let (name, held) = FILES.iter().find(|(known, _)| *known == name)?;
     match std::env::var_os("ALLOT_PAGE_FOLDER").filter(|_| cfg!(debug_assertions)) {

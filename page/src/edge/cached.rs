@@ -1,4 +1,4 @@
-//! A value that is fetched for all who ask, and the less often the more it costs.
+//! A value cached for all requests. The longer it takes to fetch, the longer it is cached.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,13 +8,13 @@ use tokio::time::Instant;
 
 use super::problem::Problem;
 
-/// A value is good for this many times what it took to fetch, so that browsers take a bounded part of
-/// a loop's time however many they are.
+/// A value stays valid for this multiple of its fetch time, so that any number of browsers use a
+/// bounded fraction of an event loop's time.
 const REST: u32 = 20;
 const GOOD_MIN: Duration = Duration::from_millis(500);
 const GOOD_MAX: Duration = Duration::from_secs(10);
 
-/// The value, and until when it is good.
+/// The value and its expiry time.
 #[derive(Debug, Default)]
 pub(super) struct Cached<T>(Mutex<Option<(Instant, Arc<T>)>>);
 
@@ -34,14 +34,14 @@ impl<T> Cached<T> {
         Ok(value)
     }
 
-    /// Drops the value, unless a new one is on its way.
+    /// Invalidates the value, unless a fetch is in progress.
     pub(super) fn forget(&self) {
         if let Ok(mut held) = self.0.try_lock() {
             *held = None;
         }
     }
 
-    /// Frees a value that is good no more; whether nothing is left.
+    /// Frees an expired value. Returns whether the cache is now empty.
     pub(super) fn expire(&self) -> bool {
         self.0.try_lock().is_ok_and(|mut held| {
             held.take_if(|(until, _)| *until <= Instant::now());

@@ -1,4 +1,4 @@
-//! What is answered from the master's rows alone.
+//! The routes that are served from the master's rows alone.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,7 +85,7 @@ pub(super) async fn tasks(Visit { page, visitor }: Visit, Query(filter): Query<F
     } else {
         page.ended().await?
     };
-    // Not on a thread that the master's connections wait for.
+    // Do not block a thread that serves the master's connections.
     let listed =
         spawn_blocking(move || model::tasks::list([&live, &ended], &visitor.caller, &filter));
     listed.await.map(Json).map_err(Problem::bug)
@@ -100,7 +100,7 @@ pub(super) async fn task(visit: Visit, Query(named): Query<TaskName>) -> Answer 
     Ok(Json(shown))
 }
 
-/// Newest first; those of offers only when `state` asks for them.
+/// Lists events, newest first. Offer events are included only if `state` requests them.
 pub(super) async fn events(Visit { page, visitor }: Visit, Query(filter): Query<Filter>) -> Answer {
     visitor.caller.may(Right::View, Object::Cluster)?;
     let events = page.events().await?;
@@ -133,7 +133,7 @@ pub(super) async fn replay(
     let (agents, live) = (page.agents().await?, page.live().await?);
     let (ended, summary) = (page.runs().await?, page.summary().await?);
     let (done, played) = oneshot::channel();
-    // A thread of its own: a master that stops does not wait for it.
+    // Use a dedicated thread, so that a stopping master does not wait for it.
     let playing = std::thread::Builder::new().spawn(move || {
         let past = Past {
             summary: &summary,

@@ -1,5 +1,5 @@
-//! What waits or fails, from the master and from `/v1/why` of every framework that has a URL.
-//! A framework that does not respond gets a row of its own, and hides nothing of the others.
+//! Waiting or failing work, from the master and from `/v1/why` of every framework that has a URL.
+//! An unresponsive framework gets its own row, and does not affect the others.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,19 +21,21 @@ use crate::model::words::sentence;
 
 /// How long the list waits for the frameworks.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How many frameworks are asked: those that subscribed first. The master speaks for the others.
+/// The maximum number of frameworks queried, in order of subscription. The master reports on the
+/// others.
 const ASKED_MAX: usize = 100;
-/// For how many failed tasks of a framework the last error line is fetched, and how long it may take.
+/// The number of failed tasks per framework whose last error line is fetched, and the timeout for
+/// that.
 const QUOTED_MAX: usize = 10;
 const QUOTE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A framework's response.
 enum Told {
-    /// Everything that the visitor may see of it.
+    /// All of the framework's items that the visitor may see.
     Concerns(Vec<Concern>),
-    /// It has no `/v1/why`.
+    /// The framework has no `/v1/why`.
     Nothing,
-    /// It does not respond, for this reason.
+    /// The framework does not respond, for this reason.
     Silent(String),
 }
 

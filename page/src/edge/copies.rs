@@ -1,5 +1,5 @@
-//! The master's lists, put together from its slices while somebody looks; and the history, which is
-//! kept also while nobody does.
+//! Caches of the master's lists, assembled from slices on demand, and the history, which is
+//! recorded even without requests.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -24,12 +24,12 @@ pub(super) struct Copies {
     live: Cached<Vec<TaskRow>>,
     ended: Cached<Vec<TaskRow>>,
     events: Cached<Vec<Arc<ClusterEvent>>>,
-    /// By name and rights.
+    /// The per-caller caches, keyed by name and permissions.
     personal: Mutex<BTreeMap<String, Arc<Personal>>>,
     pub(super) history: Mutex<History>,
 }
 
-/// What frameworks answered to one caller.
+/// The frameworks' cached responses for one caller.
 #[derive(Debug, Default)]
 pub(super) struct Personal {
     pub(super) attention: Cached<Value>,
@@ -53,7 +53,7 @@ impl Copies {
         )
     }
 
-    /// Somebody changed something, and should see it at once.
+    /// Invalidates the caches after a change, so that the caller sees it immediately.
     pub(super) fn forget(&self, caller: &Caller) {
         lock(&self.personal).remove(&format!("{caller:?}"));
         self.summary.forget();
@@ -70,7 +70,7 @@ impl Copies {
 }
 
 impl Page {
-    /// Runs as long as the master does.
+    /// Records history samples for as long as the master runs.
     pub(super) async fn keep_history(self: Arc<Self>) {
         let mut ended = std::pin::pin!(self.master.ended());
         while tokio::time::timeout(history::INTERVAL, &mut ended)
@@ -145,7 +145,7 @@ impl Page {
     }
 }
 
-/// A task, as an address names it.
+/// A task, as identified in a URL.
 #[derive(Debug, Deserialize)]
 pub(super) struct TaskName {
     pub(super) id: String,
@@ -154,7 +154,7 @@ pub(super) struct TaskName {
 }
 
 impl Visit {
-    /// A task that the visitor may see.
+    /// Looks up a task, and checks that the visitor may see it.
     pub(super) async fn task(&self, named: &TaskName) -> Result<Box<TaskDetail>, Problem> {
         let framework = named.framework.as_deref().map(FrameworkId::parse);
         let framework = framework.transpose().map_err(Problem::invalid)?;

@@ -1,5 +1,5 @@
-//! Before every request: is it from this page, and does this master lead? After it: what the browser
-//! may do with the answer.
+//! Request middleware. It checks that a request comes from the UI's own origin and that this master
+//! leads, then adds security headers to the response.
 
 use std::sync::Arc;
 
@@ -14,7 +14,8 @@ use serde_json::json;
 
 use super::Page;
 
-/// Nothing from elsewhere, nothing inline, and no way from a string to markup.
+/// The content security policy: no external resources, nothing inline, and no conversion of strings
+/// to markup.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
     connect-src 'self'; form-action 'none'; base-uri 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'; trusted-types 'none'";
@@ -36,7 +37,7 @@ pub(super) async fn guard(
     if changes && response.status().is_success() {
         page.copies.forget(&visitor.caller);
     }
-    // Somebody who looks around without a name is asked for one when he acts.
+    // An anonymous visitor is prompted to authenticate when attempting a change.
     let is_denied = matches!(response.status().as_u16(), 401 | 403);
     if changes && is_denied && is_encrypted && visitor.caller.name().is_none() {
         *response.status_mut() = StatusCode::UNAUTHORIZED;
@@ -60,7 +61,7 @@ pub(super) async fn guard(
 
 fn foreign(page: &Page, request: &Request, is_encrypted: bool) -> Option<Response> {
     let hosts = &page.settings.hosts;
-    // No browser leaves that out, and `allot` does.
+    // Every browser sends a `User-Agent` header, and `allot` does not.
     if !is_encrypted
         && request.headers().contains_key(header::USER_AGENT)
         && request.uri().path() != "/"
@@ -77,8 +78,8 @@ fn foreign(page: &Page, request: &Request, is_encrypted: bool) -> Option<Respons
     origin::is_foreign(request, hosts).then(origin::refusal)
 }
 
-/// A master that does not lead sends the browser to the one that does. While none does it serves the
-/// page, which says so.
+/// A follower redirects the browser to the leader. While there is no leader, it serves the UI,
+/// which reports that.
 fn elsewhere(page: &Page, request: &Request) -> Option<Response> {
     let leader = page.master.leader_elsewhere()?;
     let path = request.uri().path();

@@ -1,4 +1,4 @@
-//! The batch queue: clusters, their jobs, and what those wrote.
+//! The batch queue: clusters, their jobs and the jobs' output.
 
 use allotment_proto::ANSWER_LEN_MAX;
 use allotment_proto::allot::batch_client::BatchClient;
@@ -14,13 +14,13 @@ use super::problem::{Answer, Problem};
 use super::remote::Remote;
 use crate::model::listing::Filter;
 
-/// Jobs of one page.
+/// The number of jobs per page.
 const ROWS: u32 = 100;
-/// So much of the end of an output is shown, and so much is read to get there.
+/// How much of the end of an output is shown, and the most that is read to reach it.
 const OUTPUT_SHOWN: usize = 64 << 10;
 const OUTPUT_READ: u64 = 16 << 20;
 
-/// A job, a cluster, or all.
+/// Selects a job, a cluster, or all jobs.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Jobs {
@@ -28,7 +28,7 @@ pub(super) struct Jobs {
     proc: Option<u32>,
     /// `idle`, `running`, `held`, or `ended`.
     state: Option<String>,
-    /// The `next` of the page before.
+    /// The `next` value of the previous page.
     after: Option<u64>,
     stderr: bool,
 }
@@ -75,7 +75,7 @@ impl Queue {
             .clusters)
     }
 
-    /// A page of jobs, and where the next one begins.
+    /// A page of jobs, and the cursor of the next page.
     async fn jobs(
         &mut self,
         jobs: &Jobs,
@@ -153,7 +153,7 @@ pub(super) async fn job(visit: Visit, Query(jobs): Query<Jobs>) -> Answer {
 
 #[derive(Debug, Deserialize)]
 pub(super) struct Graph {
-    /// That of the DAGMan job, or of a node.
+    /// The cluster of the DAGMan job, or of one of its nodes.
     cluster: u32,
 }
 

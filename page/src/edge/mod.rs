@@ -1,12 +1,13 @@
 //! The routes below `/ui/`.
 //!
-//! - `assets`: the files of `web/`. `guard`: what stands before and after every request.
-//! - `copies`: the master's lists, fetched once for all browsers, by way of `cached`.
-//! - `cluster`: what is answered from them. `orders`: what changes the cluster.
-//! - `remote`: agents and frameworks, asked in the visitor's name. `sandbox`, `shell`: a task on its
-//!   agent. `apps`, `jobs`: the frameworks. `concerns`: what waits or fails in all of them.
+//! - `assets`: the files of `web/`. `guard`: the middleware around every request.
+//! - `copies`: the master's lists, fetched once for all browsers through `cached`.
+//! - `cluster`: the routes served from those lists. `orders`: the routes that change the cluster.
+//! - `remote`: requests to agents and frameworks on the visitor's behalf. `sandbox`, `shell`: a
+//!   task on its agent. `apps`, `jobs`: the frameworks. `concerns`: waiting or failing work in all
+//!   of them.
 //! - `accounting`: usage over a period. `spark`: Spark applications. `pools`: agent pools.
-//! - `problem`: refusals.
+//! - `problem`: error responses.
 
 mod accounting;
 mod apps;
@@ -40,18 +41,19 @@ use tokio::sync::Semaphore;
 
 use crate::model::replay::Simulator;
 
-/// What the page must know of its master.
+/// The web UI's settings, supplied by its master.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// Host names under which browsers may open it without TLS, beside addresses and `localhost`.
+    /// The host names under which browsers may open the UI without TLS, in addition to IP addresses
+    /// and `localhost`.
     pub hosts: Vec<String>,
     /// The allocation module, for replays.
     pub allocator: String,
-    /// That one's settings.
+    /// The allocation module's settings.
     pub allocator_config: Value,
 }
 
-/// What all requests share.
+/// The state shared by all requests.
 #[derive(Debug)]
 struct Page {
     master: Mount,
@@ -59,11 +61,11 @@ struct Page {
     copies: copies::Copies,
     shells: shell::Shells,
     simulator: Option<Simulator>,
-    /// One replay at a time: it takes a core of the master's machine.
+    /// Allows one replay at a time, since a replay occupies a core of the master's machine.
     laboratory: Arc<Semaphore>,
 }
 
-/// One request: to which page, and by whom.
+/// The context of one request: the shared state and the caller.
 #[derive(Debug)]
 struct Visit {
     page: Arc<Page>,

@@ -1,4 +1,4 @@
-//! What a visitor orders of the master. Each is a call of the operators' API in his name.
+//! The routes that change the cluster. Each calls the operator API on the visitor's behalf.
 
 use allotment_proto::allot::set_agent_request::Activity;
 use allotment_proto::allot::{
@@ -14,7 +14,7 @@ use super::copies::TaskName;
 use super::problem::{Answer, Problem};
 use crate::model::words::amounts;
 
-/// An activity; without one, when the agent will be away, or that it will not.
+/// Sets an agent's activity or, without one, sets or clears its maintenance window.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct AgentOrder {
@@ -22,7 +22,7 @@ pub(super) struct AgentOrder {
     activity: Option<String>,
     start: Option<f64>,
     duration_seconds: Option<f64>,
-    /// Of a drain. Absent: it kills all tasks at once.
+    /// The deadline of a drain. If absent, the drain kills all tasks at once.
     deadline_seconds: Option<f64>,
 }
 

@@ -1,4 +1,4 @@
-//! A refusal, as the browser gets it: a status and `{"message": sentence}`.
+//! An error response: a status and `{"message": sentence}`.
 
 use allotment_security::Denied;
 use axum::Json;
@@ -7,7 +7,7 @@ use http::StatusCode;
 use serde_json::{Value, json};
 use tonic::{Code, Status};
 
-/// What most routes answer.
+/// The result type of most routes.
 pub(super) type Answer = Result<Json<Value>, Problem>;
 
 #[derive(Debug, Clone)]

@@ -1,4 +1,5 @@
-//! An agent or a framework, asked in the visitor's name: it looks at his rights itself.
+//! Requests to an agent or a framework on the visitor's behalf. The remote side checks the
+//! visitor's permissions itself.
 //!
 //! Addresses come from registrations, never from a request.
 
@@ -19,12 +20,12 @@ use super::problem::Problem;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The definitions of some ten thousand apps.
+/// The response size limit, enough for the definitions of some ten thousand apps.
 const ANSWER_LEN_MAX: usize = 64 << 20;
 
 #[derive(Debug)]
 pub(super) struct Remote {
-    /// For sentences.
+    /// The name used in error messages.
     name: String,
     url: String,
     kind: Kind,
@@ -32,7 +33,8 @@ pub(super) struct Remote {
     voucher: Option<String>,
 }
 
-/// The framework of this name that serves; of several, the one whose certificate says so too.
+/// The framework with this name and a URL. If there are several, prefers the one whose certificate
+/// has the same name.
 fn serving<'a>(summary: &'a Summary, name: &str) -> Option<&'a FrameworkRow> {
     let named = summary
         .frameworks
@@ -106,7 +108,7 @@ impl Remote {
         connected.map_err(|why| self.away(&why))
     }
 
-    /// A call over [`Self::channel`].
+    /// Builds a request for a call over [`Self::channel`].
     pub(super) fn asks<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         if let Some(Ok(voucher)) = self.voucher.as_deref().map(str::parse) {
@@ -115,7 +117,7 @@ impl Remote {
         request
     }
 
-    /// Asks over HTTP, with JSON both ways.
+    /// Sends an HTTP request, with JSON in both directions.
     pub(super) async fn send(
         &self,
         method: Method,
@@ -166,12 +168,12 @@ impl Remote {
     }
 }
 
-/// The items of a list in somebody's answer; none where there is no list.
+/// The items of a JSON array, or none if the value is not an array.
 pub(super) fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }
 
-/// The same for a text.
+/// A JSON string, or the empty string if the value is not one.
 pub(super) fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! A task on its agent: what it uses, its files, and the end of one that grows.
+//! A task on its agent: its resource usage, its files, and the tail of a growing file.
 
 use allotment_proto::allot::sandbox_client::SandboxClient;
 use allotment_proto::allot::{
@@ -22,15 +22,15 @@ use super::remote::Remote;
 use crate::model::listing::Filter;
 use crate::model::words::escaped;
 
-/// The most of a file in one answer; a reader that is further behind skips ahead.
+/// The most bytes of a file in one response. A reader that is further behind skips ahead.
 const TAIL_LEN: u64 = 64 << 10;
 
-/// A place in a sandbox.
+/// A position in a sandbox file.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Place {
     path: String,
-    /// How far the reader has come, and in which of the files that had this name.
+    /// The reader's offset, and which of the rotated files with this name it refers to.
     offset: u64,
     file: Option<u64>,
 }
@@ -38,10 +38,10 @@ pub(super) struct Place {
 #[derive(Debug, Serialize)]
 struct Tail {
     text: String,
-    /// Something before it is left out.
+    /// Whether earlier content was skipped.
     skipped: bool,
     offset: u64,
-    /// As text: JavaScript has no such numbers.
+    /// A string, because JavaScript numbers cannot represent it.
     file: String,
 }
 
@@ -112,7 +112,7 @@ impl Sandbox {
         {
             bytes.extend(chunk.data);
         }
-        // A letter of which only the beginning is written comes whole the next time.
+        // Hold back an incomplete UTF-8 character until the next request.
         let unfinished = bytes
             .utf8_chunks()
             .last()
@@ -187,7 +187,8 @@ pub(super) async fn tail(
     Ok(Json(json!(tail)))
 }
 
-/// Always as an attachment: what a task wrote is never a page or a script of this address.
+/// Always served as an attachment, so that a task's output never becomes a page or a script of this
+/// origin.
 pub(super) async fn download(
     visit: Visit,
     Query(named): Query<TaskName>,

@@ -1,4 +1,5 @@
-//! A shell in a task. The terminal is here; the browser posts keys and waits for the next screen.
+//! A shell in a task. The terminal is emulated here; the browser posts keys and long-polls for the
+//! next screen.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU16;
@@ -25,13 +26,13 @@ use super::copies::{TaskName, lock};
 use super::problem::{Answer, Problem};
 use crate::model::terminal::shown;
 
-/// Of all visitors together; each takes up to 8 MiB for what scrolled away.
+/// The limit across all visitors. Each shell uses up to 8 MiB for its scrollback.
 const SHELLS_MAX: usize = 32;
 const SCROLLBACK: usize = 1000;
 const SIDE_MAX: u16 = 200;
-/// How long a browser waits for a change before it asks again.
+/// How long a poll waits for a change before the browser repeats it.
 const WAIT: Duration = Duration::from_secs(20);
-/// A shell ends that nobody has looked at for so long.
+/// A shell that has not been accessed for this long is closed.
 const ABANDONED: Duration = Duration::from_secs(60);
 const SHELL: &str = "command -v bash >/dev/null && exec bash; exec sh";
 
@@ -50,7 +51,7 @@ struct Shell {
     looked_at: Instant,
     keys: mpsc::Sender<ExecInput>,
     terminal: watch::Sender<Terminal>,
-    /// Holds the call to the agent, with which the shell ends.
+    /// The task that holds the call to the agent. Aborting it ends the shell.
     reader: tokio::task::AbortHandle,
 }
 
@@ -62,7 +63,7 @@ impl Drop for Shell {
 
 struct Terminal {
     parser: vt100::Parser,
-    /// Counts the changes.
+    /// Incremented on every change.
     version: u64,
     /// How the shell ended.
     end: Option<String>,
@@ -172,7 +173,8 @@ async fn read(mut output: Streaming<ExecOutput>, terminal: watch::Sender<Termina
             Ok(Some(Output::Stdout(bytes) | Output::Stderr(bytes))) => {
                 let begun = Instant::now();
                 change(&terminal, |terminal| terminal.parser.process(&bytes));
-                // `yes` gets a tenth of one of the master's cores.
+                // Throttle, so that a program such as `yes` uses at most a tenth of one of the
+                // master's cores.
                 tokio::time::sleep(begun.elapsed() * 9).await;
             }
             Ok(Some(Output::Started(_))) => {}
@@ -207,7 +209,7 @@ pub(super) async fn screen(
 #[serde(rename_all = "lowercase")]
 pub(super) enum Typed {
     Keys(String),
-    /// Rows back into what scrolled away.
+    /// The number of rows to scroll back.
     Scroll(isize),
 }
 

@@ -8,10 +8,11 @@ use serde_json::{Value, json};
 
 use super::listing::{Filter, passes};
 
-/// The most cells of the map; beyond it one stands for several agents.
+/// The maximum number of cells in the map. Beyond it, a cell represents several agents.
 const CELLS_MAX: usize = 600;
 
-/// One word for an agent: what is wrong with it, else what operators want of it.
+/// An agent's state in one word: its problem if it has one, otherwise the activity that operators
+/// set.
 pub(crate) fn state(agent: &AgentRow) -> &'static str {
     match (agent.state, agent.condition) {
         ("unreachable", _) => agent.state,
@@ -21,7 +22,7 @@ pub(crate) fn state(agent: &AgentRow) -> &'static str {
     }
 }
 
-/// The part in use of what it has least left of.
+/// The used fraction of the agent's most used resource.
 fn load(agent: &AgentRow) -> f64 {
     let part = |used: Fixed, all: Fixed| used.as_f64() / all.as_f64().max(f64::EPSILON);
     let (used, all) = (agent.allocated, agent.total);
@@ -65,7 +66,7 @@ pub(crate) fn list(agents: &[AgentRow], filter: &Filter) -> Value {
     })
 }
 
-/// All agents by name. A cell names the one that is worst off among those that it stands for.
+/// All agents, sorted by name. A cell names the least healthy of the agents that it represents.
 pub(crate) fn map(agents: &[AgentRow]) -> Value {
     let mut sorted: Vec<&AgentRow> = agents.iter().collect();
     sorted.sort_unstable_by(|a, b| by_name(a, b));

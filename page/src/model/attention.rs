@@ -1,6 +1,6 @@
-//! Everything that waits or fails, each with one sentence of why and the next step.
+//! All waiting or failing items, each with a one-sentence reason and a next step.
 //!
-//! Here is what the master's rows tell; frameworks tell of their apps and jobs themselves.
+//! This module covers what the master's rows show. Frameworks report their own apps and jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,20 +14,21 @@ use super::listing::ROWS;
 use super::words::{counted, sentence, size};
 use super::{agents, sees, tasks};
 
-/// So many things with one reason are named each; more fold into one row.
+/// Up to this many items with the same reason are listed individually. More are folded into one
+/// row.
 const UNFOLDED_MAX: usize = 3;
 
-/// One thing that waits or fails.
+/// One waiting or failing item.
 #[derive(Debug, Clone, Default, Serialize)]
 pub(crate) struct Concern {
     pub(crate) state: String,
-    /// The screen that tells more of `id`.
+    /// The screen that shows the details of `id`.
     pub(crate) kind: String,
     /// The id of the framework that reported it, if one did.
     pub(crate) framework: String,
     pub(crate) id: String,
     pub(crate) name: String,
-    /// How much of it: "2 of 90 jobs".
+    /// How much is affected, such as "2 of 90 jobs".
     pub(crate) extent: String,
     pub(crate) headline: String,
     /// The last line that it wrote on stderr.
@@ -38,7 +39,7 @@ pub(crate) struct Concern {
     pub(crate) more: usize,
 }
 
-/// What went wrong, then what waits, then what somebody chose.
+/// Orders failures first, then waiting items, then states that an operator or user chose.
 fn rank(state: &str) -> u8 {
     match state {
         "waiting" | "recovering" | "recovered" | "draining" => 1,
@@ -184,8 +185,8 @@ fn of_failure(task: &TaskRow) -> Concern {
     }
 }
 
-/// What the master knows of, as far as `caller` may see it. The frameworks with the names in
-/// `explaining` report their own work.
+/// The items that the master knows and `caller` may see. The frameworks named in `explaining`
+/// report their own work.
 pub(crate) fn of_cluster(
     (summary, explaining): (&Summary, &BTreeSet<&str>),
     agents: &[AgentRow],
@@ -221,7 +222,7 @@ pub(crate) fn of_cluster(
     all
 }
 
-/// The worst first, and many with one reason in one row.
+/// Sorts by severity, and folds many items with the same reason into one row.
 pub(crate) fn folded(concerns: Vec<Concern>) -> Value {
     let total: usize = concerns.iter().map(|concern| 1 + concern.more).sum();
     let mut by_reason: BTreeMap<_, Vec<Concern>> = BTreeMap::new();

@@ -1,7 +1,8 @@
-//! The share that each role and framework is due, if all that hold something or wait wanted more.
+//! The fair share of each role and framework, assuming that all with allocations or waiting work
+//! want more.
 //!
-//! The cluster is divided down the tree of roles by weight, no role below its guarantee and none above
-//! its limit; frameworks of one role have equal parts.
+//! The cluster is divided down the role tree by weight, with no role below its guarantee or above
+//! its limit. Frameworks in one role get equal parts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,9 +13,9 @@ use allotment_types::{Name, Resources};
 /// Dominant shares, 0 to 1.
 #[derive(Debug, Default)]
 pub(super) struct FairShares<'a> {
-    /// With those below.
+    /// The share of each role, including its descendants.
     roles: BTreeMap<&'a str, f64>,
-    /// Of each framework in the role itself.
+    /// The share of each framework directly in the role.
     members: BTreeMap<&'a str, f64>,
 }
 
@@ -87,7 +88,7 @@ impl<'a> FairShares<'a> {
         }
         let claim = |role: &str| set.get(role).copied().unwrap_or(Claim::PLAIN);
         let mut shares = Self::default();
-        // A role sorts before those below it.
+        // A role sorts before its descendants.
         for (role, children) in below {
             let own = Claim {
                 weight: claim(role).weight,
@@ -106,7 +107,7 @@ impl<'a> FairShares<'a> {
         shares
     }
 
-    /// `None`: it neither holds anything nor waits.
+    /// Returns `None` if the role has neither allocations nor waiting work.
     pub(super) fn of_role(&self, role: &str) -> Option<f64> {
         self.roles.get(role).copied()
     }

@@ -12,13 +12,13 @@ use super::{amount, sees};
 
 /// The time between two samples.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(5);
-/// How long one is kept.
+/// How long a sample is retained.
 pub(crate) const KEPT: Duration = Duration::from_secs(6 * 3600);
-/// The most roles that are told apart, the largest: as many as there are colours.
+/// The number of largest roles that are shown separately: one per colour.
 const ROLES_MAX: usize = 6;
 /// The most kinds of resources in a sample.
 const RESOURCES_MAX: usize = 16;
-/// The most points of a curve; each is the mean of the samples that it stands for.
+/// The maximum number of points in a curve. Each is the mean of the samples that it covers.
 const POINTS_MAX: usize = 240;
 
 /// Samples, oldest first.

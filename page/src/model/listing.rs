@@ -1,16 +1,16 @@
-//! What all lists share: words to search for, and the hundred rows that are shown.
+//! Search and pagination, shared by all lists.
 
 use std::cmp::Ordering;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// Rows of one page.
+/// The number of rows per page.
 pub(crate) const ROWS: usize = 100;
-/// The most words of a search: each is a pass over the list.
+/// The maximum number of search words, since each costs a pass over the list.
 const WORDS_MAX: usize = 8;
 
-/// Which rows are asked for. Filters add up; an empty one lets all pass.
+/// The rows requested. All filters must match, and an empty one matches everything.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Filter {
@@ -23,7 +23,7 @@ pub(crate) struct Filter {
     pub(crate) skip: usize,
 }
 
-/// Words that must all be found, whatever their case.
+/// Search words that must all occur, ignoring case.
 #[derive(Debug, Default, Deserialize)]
 #[serde(try_from = "String")]
 pub(crate) struct Words(Vec<String>);
@@ -58,7 +58,8 @@ pub(crate) fn passes(wanted: &str, found: &str) -> bool {
 }
 
 impl Filter {
-    /// Where the page begins: the last one, when the list has become shorter than `skip`.
+    /// The first row of the page. Falls back to the last page if the list has become shorter than
+    /// `skip`.
     fn first(&self, matched: usize) -> usize {
         if self.skip < matched {
             self.skip
@@ -67,7 +68,7 @@ impl Filter {
         }
     }
 
-    /// Puts in order as much as the page needs.
+    /// Sorts only as many rows as the page needs.
     pub(crate) fn order<T>(&self, rows: &mut [T], order: &dyn Fn(&T, &T) -> Ordering) {
         let end = rows.len().min(self.first(rows.len()) + ROWS);
         if end < rows.len() {
@@ -76,7 +77,7 @@ impl Filter {
         rows[..end].sort_unstable_by(order);
     }
 
-    /// One page of all that matched.
+    /// One page of the matching rows.
     pub(crate) fn page<T>(&self, matched: &[T], show: impl Fn(&T) -> Value) -> Value {
         let skip = self.first(matched.len());
         let rows: Vec<Value> = matched.iter().skip(skip).take(ROWS).map(show).collect();

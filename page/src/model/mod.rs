@@ -1,9 +1,11 @@
-//! What is made of the master's rows; no socket and no clock.
+//! Pure functions of the master's rows, with no sockets and no clock.
 //!
-//! - `listing`: search and pages. `agents`, `tasks`: their lists. `overview`: the cluster in sums.
-//! - `attention`: what waits or fails. `fair`: what each role is due. `history`: allocation over time.
-//! - `replay`: the last hours under other rules. `terminal`: a shell's screen. `words`: amounts in
-//!   sentences. `csv`: usage for spreadsheets.
+//! - `listing`: search and pagination. `agents`, `tasks`: their lists. `overview`: the cluster's
+//!   totals.
+//! - `attention`: waiting or failing work. `fair`: each role's fair share. `history`: allocation
+//!   over time.
+//! - `replay`: the last hours under different rules. `terminal`: a shell's screen. `words`:
+//!   formatting of amounts. `csv`: usage for spreadsheets.
 
 pub(crate) mod agents;
 pub(crate) mod attention;
@@ -23,7 +25,7 @@ use allotment_master::core::rows::TaskRow;
 use allotment_proto::allot::ScalarView;
 use allotment_security::{Caller, Object, Right};
 
-/// Whether somebody may see what is of this role.
+/// Whether the caller may view this role.
 pub(crate) fn sees(caller: &Caller, role: &str) -> bool {
     caller.can(Right::View, Object::Role(role))
 }
@@ -34,7 +36,7 @@ pub(crate) fn sees_task(caller: &Caller, task: &TaskRow) -> bool {
     caller.can_access_task(Right::View, id, role, task.owner.as_deref())
 }
 
-/// How much there is of a resource, however it is reserved.
+/// The total of a resource across all reservations.
 fn amount(scalars: &[ScalarView], resource: &str) -> f64 {
     let named = scalars.iter().filter(|scalar| scalar.name == resource);
     named.fold(0.0, |sum, scalar| sum + scalar.value)

@@ -1,8 +1,9 @@
-//! What if: the laboratory plays the tasks of the last hours twice, under today's rules and under
-//! others.
+//! What-if replays: the simulator runs the tasks of the last hours twice, under the current rules
+//! and under proposed ones.
 //!
-//! A task arrives when its framework began to say that tasks of its size wait, and runs as long as it
-//! has run. Cores and memory count; constraints, reservations and what was never launched do not.
+//! A task arrives when its framework first reported waiting tasks of its size, and runs as long as
+//! it really ran. Cores and memory are modelled; constraints, reservations and tasks that were
+//! never launched are not.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -17,8 +18,8 @@ use serde_json::{Value, json};
 use super::history::KEPT;
 use super::words::{amounts, typed};
 
-/// Of a larger cluster every second, third, … agent and task is played, with that part of each quota:
-/// the master's process is not there to simulate for minutes.
+/// For a larger cluster, only every nth agent and task is replayed, with that fraction of each
+/// quota, so that the master's process does not simulate for minutes.
 const AGENTS_MAX: usize = 100;
 
 /// Runs a scenario and returns its report, as `allotment_sim::lab::run_in_memory` does. The binary
@@ -65,18 +66,18 @@ struct ReplaySample {
     shares: BTreeMap<String, f64>,
 }
 
-/// What is to be different.
+/// The proposed changes.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Proposal {
-    /// How far back.
+    /// How far back to replay.
     pub(crate) seconds: u64,
     pub(crate) allocator: String,
-    /// Roles that are not named stay as they are.
+    /// Roles that are not listed are unchanged.
     pub(crate) roles: Vec<RoleRule>,
 }
 
-/// A role's weight and quota, the amounts as they are typed.
+/// A role's weight and quota, with the amounts as the user typed them.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RoleRule {
@@ -86,7 +87,7 @@ pub(crate) struct RoleRule {
     pub(crate) limit: String,
 }
 
-/// What the master knows of the last hours.
+/// The master's records of the last hours.
 #[derive(Debug)]
 pub(crate) struct Past<'a> {
     pub(crate) summary: &'a Summary,
@@ -97,14 +98,14 @@ pub(crate) struct Past<'a> {
     pub(crate) allocator: (&'a str, &'a Value),
 }
 
-/// Machines and tasks, as a scenario file and its traces have them.
+/// Machines and tasks, in the form of a scenario file and its traces.
 #[derive(Debug)]
 struct Recording {
     from: Timestamp,
     time: Duration,
     one_in: usize,
     machines: BTreeMap<Size, usize>,
-    /// By role.
+    /// The trace of each role.
     traces: BTreeMap<String, String>,
     n_tasks: usize,
 }
@@ -168,11 +169,11 @@ impl Recording {
         })
     }
 
-    /// The line of a scenario for a guarantee or a limit; none for no amounts.
+    /// The scenario line for a guarantee or a limit, or nothing if there are no amounts.
     fn quota(&self, key: &str, typed: &str) -> Result<String, ReplayComparisonError> {
         let played = amounts(typed)?.into_iter();
         let played = played.filter(|a| a.name == "cpus" || a.name == "mem");
-        // A scenario takes 0 for "not said".
+        // A scenario treats 0 as unset.
         let part = |amount: f64| (amount / self.one_in as f64).max(0.001);
         let parts = played.map(|a| format!("{}:{:.3}", a.name, part(a.value)));
         Ok(match parts.collect::<Vec<_>>().join(";").as_str() {
@@ -232,10 +233,10 @@ impl Recording {
     }
 }
 
-/// Plays both. Takes up to seconds.
+/// Replays under both sets of rules. May take seconds.
 ///
 /// # Errors
-/// A sentence: there is nothing to play, or the proposal makes no sense.
+/// Fails with a message if there is nothing to replay, or if the proposal is invalid.
 pub(crate) fn compare(
     past: Past<'_>,
     proposal: Proposal,

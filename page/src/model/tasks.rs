@@ -17,12 +17,12 @@ fn word(state: &str) -> String {
     bare.to_lowercase().replace(['_', '-'], " ")
 }
 
-/// Whether it ended in a way that nobody asked for.
+/// Whether the task ended without finishing or being killed.
 pub(crate) fn has_failed(state: TaskState) -> bool {
     is_terminal(state) && !matches!(state, TaskState::TaskFinished | TaskState::TaskKilled)
 }
 
-/// Tasks that have ended come only when they are asked for, and then the newest first.
+/// Lists tasks. Terminal tasks are included only on request, and then newest first.
 pub(crate) fn list(lists: [&[TaskRow]; 2], caller: &Caller, filter: &Filter) -> Value {
     let in_state = |state: TaskState| match filter.state.as_str() {
         "" => !is_terminal(state),
@@ -79,7 +79,7 @@ pub(crate) fn detail(task: &TaskDetail) -> Value {
     let state = word(&view.state);
     let told = task.events.iter().map(|e| (e.time, word(&e.kind)));
     let mut steps: Vec<(f64, String)> = told.filter(|(at, _)| *at > view.launched_at).collect();
-    // Events are forgotten; these three are not.
+    // Events expire, but these three steps are always known.
     let launched = (view.launched_at, "staging".to_owned());
     let running = task
         .running_at

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use vt100::{Cell, Color, Screen};
 
-/// The classes of the style sheet that a cell has.
+/// The CSS classes of a cell.
 fn classes(cell: &Cell, is_cursor: bool) -> String {
     let colour = |ground: &str, colour: Color| match colour {
         Color::Idx(index @ 0..16) => format!(" {ground}{}", index % 8),

@@ -1,4 +1,4 @@
-//! The model on clusters that are made up.
+//! Tests of the model on synthetic clusters.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ fn agent(number: usize, state: &'static str) -> AgentRow {
     }
 }
 
-/// Wanted from the beginning, and run for a minute.
+/// A task that was pending from the start and ran for a minute.
 fn run(role: &str, launched: u64) -> Run {
     Run {
         framework: FrameworkId::parse("f").unwrap(),
@@ -177,7 +177,7 @@ fn history_keeps_six_hours_and_names_only_roles_that_one_may_see() {
     assert_eq!(curves["roles"], json!({ "eng": vec![2.0; 181] }));
 }
 
-/// Two teams had half of each machine for ten minutes, and wanted more all the time.
+/// Two teams each had half of every machine for ten minutes, and always wanted more.
 fn replayed(n_agents: usize, eng: Value) -> Result<Value, String> {
     let minutes = (0..10).flat_map(|minute| vec![minute * 60; 4 * n_agents]);
     let past = Past {

@@ -1,4 +1,4 @@
-//! Amounts and names as they stand in sentences and addresses.
+//! Formats amounts and names for sentences and URLs.
 
 use std::fmt::Display;
 
@@ -28,7 +28,7 @@ pub(crate) fn size(size: Size) -> String {
     format!("{} and {} MiB", counted(size.cpus, "core"), size.mem)
 }
 
-/// The first line of what a program said, cut, with a capital and a full stop.
+/// The first line of a program's message, truncated, capitalized and ending in a full stop.
 pub(crate) fn sentence(text: &str) -> String {
     let line = text.lines().next().unwrap_or_default();
     let mut rest = line.trim_end_matches('.').chars().take(300);
@@ -49,7 +49,7 @@ pub(crate) fn typed(amounts: &[ScalarView]) -> String {
     parts.collect::<Vec<_>>().join(",")
 }
 
-/// Back from [`typed`], or from `cpus:4;mem:1024`.
+/// Parses the output of [`typed`], or the form `cpus:4;mem:1024`.
 pub(crate) fn amounts(text: &str) -> Result<Vec<ScalarView>, QuotaTextError> {
     let one = |part: &str| {
         let (name, value) = part.split_once(['=', ':'])?;

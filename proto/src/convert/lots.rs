@@ -1,5 +1,4 @@
-//! Lots on the wire: for whom a resource is reserved, which disk it is, and what else sets it
-//! apart from plain ones.
+//! The wire form of lots: a resource's reservations, its disk, and its revocable and shared flags.
 
 use allotment_types::Lot;
 use allotment_types::Role;
@@ -12,13 +11,13 @@ use crate::mesos;
 use crate::mesos::resource::disk_info::source;
 use crate::mesos::resource::{DiskInfo, ReservationInfo, disk_info, reservation_info};
 
-/// Why what sets a resource apart was refused.
+/// The reason that a resource's reservations, disk or flags were rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LotError {
-    /// A role that is none.
+    /// An invalid role.
     #[error(transparent)]
     Role(#[from] RoleError),
-    /// `role` or `reservation` beside `reservations`, saying something else.
+    /// `role` or `reservation` conflicts with `reservations`.
     #[error(
         "has conflicting reservations in two formats; set either `reservations`, or `role` and \
          `reservation`"
@@ -30,15 +29,15 @@ pub enum LotError {
     /// A reservation without role or type.
     #[error("has an entry in `reservations` without {0}; set it")]
     Incomplete(&'static str),
-    /// A reservation for everybody.
+    /// A reservation for the role `*`.
     #[error(
         "is reserved for role `*`, which cannot have reservations; reserve it for a named role"
     )]
     ReservedForAll,
-    /// A static reservation upon another one.
+    /// A static reservation that refines another reservation.
     #[error("refines a reservation with a static one; only the first can be static")]
     StaticRefinement,
-    /// A refinement for a role that is not below the one before.
+    /// A refinement for a role that is not a descendant of the previous role.
     #[error(
         "refines a reservation for role {outer} with one for role {inner}, which is not its \
          descendant"
@@ -49,24 +48,24 @@ pub enum LotError {
         /// The refinement.
         inner: Role,
     },
-    /// Kinds of resources that Allotment does not have.
+    /// A kind of resource that Allotment does not support.
     #[error("is {0}, which is not supported")]
     Unsupported(&'static str),
-    /// Only disk has sources and volumes.
+    /// A source or volume on a resource other than `disk`.
     #[error("has a `disk` field but is not a disk; create volumes from the resource `disk`")]
     NotDisk,
-    /// A disk without a folder.
+    /// A MOUNT or PATH disk without a root directory.
     #[error("is a MOUNT or PATH disk without `root`; specify where it is mounted")]
     NoRoot,
-    /// A volume that lacks something.
+    /// An incomplete or invalid persistent volume.
     #[error("is a persistent volume {0}")]
     Volume(&'static str),
-    /// A combination that cannot be.
+    /// An invalid combination of properties.
     #[error("is {0}")]
     Impossible(&'static str),
 }
 
-/// What sets `wire` apart.
+/// Reads the lot of a wire resource.
 pub(super) fn lot_from_wire(wire: &mesos::Resource) -> Result<Lot, LotError> {
     if wire.provider_id.is_some() {
         return Err(LotError::Unsupported("from a resource provider"));
@@ -88,7 +87,7 @@ pub(super) fn lot_from_wire(wire: &mesos::Resource) -> Result<Lot, LotError> {
     Ok(Lot::new(info))
 }
 
-/// What goes together (Mesos: `validation.cpp`, `resource`).
+/// Validates the combination of properties (Mesos: `validation.cpp`, `resource`).
 fn check(name: &str, info: &LotInfo) -> Result<(), LotError> {
     if info.disk.is_some() && name != "disk" {
         return Err(LotError::NotDisk);
@@ -234,7 +233,7 @@ fn volume_from_wire(
     persistence: &disk_info::Persistence,
     volume: &mesos::Volume,
 ) -> Result<PersistentVolume, LotError> {
-    // The id becomes a folder's name.
+    // The id is used as a directory name.
     if allotment_types::TaskId::parse(&persistence.id).is_err() {
         return Err(LotError::Volume(
             "whose id is empty, too long, or not a valid directory name",
@@ -266,8 +265,8 @@ pub(super) fn write_lot(lot: &Lot, wire: &mut mesos::Resource) {
     write_rest(lot, wire);
 }
 
-/// Writes `lot` into `wire`, its reservation as `role` and `reservation`; whether that form can
-/// say it.
+/// Writes `lot` into `wire`, with its reservation as `role` and `reservation`. Returns whether that
+/// format can express the lot.
 pub(super) fn write_old_lot(lot: &Lot, wire: &mut mesos::Resource) -> bool {
     match lot.reservations() {
         [] => {}

@@ -9,83 +9,83 @@ use allotment_types::{Fixed, Name, Ranges, Resources, Value};
 use super::lots::{self, LotError};
 use crate::mesos;
 
-/// Why wire resources were refused.
+/// The reason that wire resources were rejected.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum ResourceError {
     /// A resource without a name.
     #[error("a resource has no name; name it, for example `cpus`")]
     Nameless,
-    /// The value that the type announces is missing.
+    /// The value of the declared type is missing.
     #[error("resource {name:?} is declared as {kind} but has no value of that type")]
     NoValue {
-        /// Which resource.
+        /// The resource name.
         name: String,
-        /// The announced type.
+        /// The declared type.
         kind: &'static str,
     },
-    /// TEXT is for attributes.
+    /// The type TEXT, which is valid only for attributes.
     #[error("resource {name:?} has the type TEXT; only scalars, ranges and sets can be allocated")]
     Text {
-        /// Which resource.
+        /// The resource name.
         name: String,
     },
-    /// Out of range.
+    /// A scalar that is out of range.
     #[error("resource {name:?}: {source}")]
     Amount {
-        /// Which resource.
+        /// The resource name.
         name: String,
-        /// What is wrong with the number.
+        /// The problem with the number.
         source: AmountError,
     },
-    /// `mem` as ranges, say.
+    /// One name with two value types, such as `mem` as both a scalar and ranges.
     #[error("resource {name:?} appears with two different types in one list; use one type")]
     MixedTypes {
-        /// Which resource.
+        /// The resource name.
         name: String,
     },
-    /// A range whose end lies before its begin.
+    /// A range whose end is below its start.
     #[error("resource {name:?} has the range {begin}-{end}, whose end is below its start")]
     Backwards {
-        /// Which resource.
+        /// The resource name.
         name: String,
         /// First number.
         begin: u64,
         /// Last number.
         end: u64,
     },
-    /// More pieces than any machine needs.
+    /// More ranges or set items than any machine needs.
     #[error("resource {name:?} has {pieces} ranges or items; the limit is {max}")]
     TooManyPieces {
-        /// Which resource.
+        /// The resource name.
         name: String,
-        /// How many ranges or items came.
+        /// The number of ranges or items received.
         pieces: usize,
-        /// How many are accepted.
+        /// The limit.
         max: usize,
     },
-    /// What sets it apart makes no sense.
+    /// Invalid reservations, disk or flags.
     #[error("resource {name:?} {source}")]
     Lot {
-        /// Which resource.
+        /// The resource name.
         name: String,
-        /// What is wrong with it.
+        /// The problem with the lot.
         source: LotError,
     },
-    /// Amounts alone were asked for.
+    /// A resource that is not a plain quantity, where only quantities are allowed.
     #[error("resource {name:?} is {what}; specify only quantities of plain scalar resources")]
     NoAmount {
-        /// Which resource.
+        /// The resource name.
         name: String,
-        /// What it is instead.
+        /// A description of the resource that was given.
         what: &'static str,
     },
 }
 
-/// The most ranges or set items of one resource: ten thousand port fragments and no more.
+/// The maximum number of ranges or set items in one resource, which allows ten thousand port
+/// fragments.
 pub const PIECES_MAX: usize = 10_000;
 
-/// Sums up wire resources, refusing what is malformed. For whom they are allocated is left to the
-/// caller.
+/// Sums wire resources and rejects malformed ones. The caller must check their allocation role.
 ///
 /// # Errors
 /// [`ResourceError`], naming the resource.
@@ -132,7 +132,7 @@ pub fn amounts_from_wire(wire: &[mesos::Resource]) -> Result<BTreeMap<Name, Fixe
         }
         let amount = match value {
             Value::Scalar(amount) => *amount,
-            // How many numbers, whichever.
+            // Only the count matters, not the specific numbers.
             Value::Ranges(ranges) => Fixed::units(ranges.count().min(Fixed::MAX_UNITS)),
             Value::Set(_) => return Err(refuse("a set")),
         };
@@ -192,7 +192,8 @@ fn value_from_wire(resource: &mesos::Resource) -> Result<Value, ResourceError> {
     }
 }
 
-/// Writes resources for the wire, reservations as stacks; with `role`, as allocated to it.
+/// Converts resources to their wire form, with reservations as stacks. If `role` is given, they are
+/// marked as allocated to it.
 pub fn resources_to_wire(resources: &Resources, role: Option<&str>) -> Vec<mesos::Resource> {
     let written = resources.iter().map(|(name, lot, value)| {
         let mut wire = value_to_wire(name, value, role);
@@ -202,8 +203,8 @@ pub fn resources_to_wire(resources: &Resources, role: Option<&str>) -> Vec<mesos
     written.collect()
 }
 
-/// Writes resources for frameworks without the RESERVATION_REFINEMENT capability: reservations as
-/// `role` and `reservation`. What has several of them is left out.
+/// Converts resources for frameworks without the RESERVATION_REFINEMENT capability, with
+/// reservations as `role` and `reservation`. Resources with several reservations are omitted.
 pub fn resources_to_old_wire(resources: &Resources, role: Option<&str>) -> Vec<mesos::Resource> {
     let written = resources.iter().filter_map(|(name, lot, value)| {
         let mut wire = value_to_wire(name, value, role);
@@ -309,7 +310,8 @@ mod tests {
 
     #[test]
     fn what_masters_hold_by_the_hundred_thousand_is_small() {
-        // Four of them, which a vector makes room for, are below what allocators give out quickly.
+        // A vector first reserves room for four elements, which must stay within the sizes that
+        // memory allocators serve quickly.
         assert!(size_of::<mesos::Resource>() <= 256);
         assert!(size_of::<mesos::TaskInfo>() <= 512);
     }

@@ -1,4 +1,4 @@
-//! Environment variables, whose value is given in the open or as a secret.
+//! Environment variables, whose value is either plain text or a secret.
 
 use crate::mesos::environment::{Variable, variable};
 use crate::mesos::secret;

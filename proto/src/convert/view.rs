@@ -1,11 +1,11 @@
-//! Resources for people and scripts.
+//! Resource views for display and for scripts.
 
 use allotment_types::{Fixed, Name, Resources, Value};
 
 use crate::allot;
 
-/// Writes resources for people: scalars and ranges under plain names with what is special of
-/// their lot, sets as ranges of text.
+/// Converts resources for display: scalars and ranges under their plain names, with the lot as
+/// text. Sets are listed with the ranges, as text.
 pub fn resources_view(resources: &Resources) -> allot::ResourcesView {
     let mut view = allot::ResourcesView::default();
     for (name, lot, value) in resources.iter() {
@@ -31,7 +31,7 @@ pub fn resources_view(resources: &Resources) -> allot::ResourcesView {
     view
 }
 
-/// Writes amounts for people.
+/// Converts amounts for display.
 pub fn amounts_view<'a>(
     amounts: impl IntoIterator<Item = (&'a Name, &'a Fixed)>,
 ) -> Vec<allot::ScalarView> {

@@ -10,7 +10,7 @@ use allotment_types::{Fixed, Lot, Ranges, Resources, Role, Value};
 use super::Object;
 use crate::{convert, mesos};
 
-/// These are listed even if there are none.
+/// The resources that are listed even if their amount is zero.
 const STANDARD: [&str; 4] = ["cpus", "disk", "gpus", "mem"];
 
 enum Sum<'a> {

@@ -125,7 +125,8 @@ macro_rules! plain_values {
 
 plain_values!(bool, i32, i64, u32, u64, usize);
 
-/// With a decimal point or an exponent. As in Mesos, a value that JSON lacks is a string.
+/// Written with a decimal point or an exponent. As in Mesos, a value that JSON cannot represent is
+/// written as a string.
 impl Value for f64 {
     fn write(&self, out: &mut Vec<u8>) {
         if self.is_finite() {

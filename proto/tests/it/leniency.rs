@@ -1,4 +1,5 @@
-//! What the JSON reader accepts beyond what the writer writes, and what it rejects.
+//! The inputs that the JSON reader accepts beyond the writer's own output, and those that it
+//! rejects.
 
 use std::fmt::Debug;
 

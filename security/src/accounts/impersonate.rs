@@ -19,7 +19,7 @@ impl Drop for Before {
             .and_then(|()| set_thread_res_gid(None, self.0, None))
             .and_then(|()| set_thread_groups(&self.1));
         if let Err(error) = back {
-            // It would do the work of others with this user's permissions.
+            // Otherwise the thread would do other work with this user's permissions.
             tracing::error!(%error, "a thread cannot become root again");
             std::process::abort();
         }

@@ -1,5 +1,5 @@
-//! The agent's end of the cluster: the real core, or the model that is cheap enough for a
-//! thousand of them.
+//! A simulated agent: either the real core, or a model that is cheap enough to run a thousand
+//! times.
 
 use std::time::Duration;
 
@@ -10,39 +10,39 @@ use bytes::Bytes;
 use super::agent_core::RealAgent;
 use super::agent_model::Machine;
 
-/// A framework's task.
+/// Identifies a task across frameworks.
 pub(crate) type Key = (FrameworkId, TaskId);
 
-/// What an agent does to the world.
+/// An effect of an agent on the simulated world.
 #[derive(Debug)]
 pub(crate) enum Act {
     /// Open a stream to the master.
     Connect,
     /// Close the stream.
     Disconnect,
-    /// Say something over it.
+    /// Send a message on the stream.
     Send(Box<AgentMessage>),
     /// A container started.
     Started { key: Key, resources: Resources },
-    /// A container is gone.
+    /// A container ended.
     Ended { key: Key },
-    /// The task's next update in order.
+    /// The task produced its next status update.
     Updated { key: Key, uuid: Bytes },
-    /// That update was lost with the machine's power and need not arrive.
+    /// The update was lost in a power failure and need not be delivered.
     Withdrawn { key: Key, uuid: Bytes },
 }
 
 /// One agent with its containers.
 #[derive(Debug)]
 pub(crate) enum AgentActor {
-    /// Follows the protocol by the letter.
+    /// A minimal implementation of the agent protocol.
     Model(Box<Machine>),
     /// The agent's core, with simulated containers.
     Real(Box<RealAgent>),
 }
 
 impl AgentActor {
-    /// Its id, once a master gave it one.
+    /// The agent's ID, once a master has assigned one.
     pub(crate) fn id(&self) -> Option<AgentId> {
         match self {
             Self::Model(machine) => machine.id().cloned(),
@@ -50,7 +50,7 @@ impl AgentActor {
         }
     }
 
-    /// Everything it has.
+    /// The agent's total resources.
     pub(crate) fn total(&self) -> &Resources {
         match self {
             Self::Model(machine) => machine.total(),
@@ -58,7 +58,7 @@ impl AgentActor {
         }
     }
 
-    /// Whether a master knows it now.
+    /// Whether the agent is currently registered with a master.
     pub(crate) fn is_registered(&self) -> bool {
         match self {
             Self::Model(machine) => machine.is_registered(),
@@ -74,14 +74,15 @@ impl AgentActor {
         }
     }
 
-    /// Its process ends and another goes on after a while; the model has none to lose.
+    /// Crashes the agent process and restarts it after `down`. No effect on the model, which has no
+    /// process.
     pub(crate) fn crash(&mut self, now: Timestamp, down: Duration, torn: bool) {
         if let Self::Real(agent) = self {
             agent.crash(now, down, torn);
         }
     }
 
-    /// Its machine goes down, and all that runs on it.
+    /// Powers off the machine, which ends everything running on it.
     pub(crate) fn lose_power(&mut self, now: Timestamp, down: Duration) -> Vec<Act> {
         match self {
             Self::Model(_) => Vec::new(),
@@ -89,22 +90,22 @@ impl AgentActor {
         }
     }
 
-    /// Everything it has is gone, and it starts as a new agent with so many cores; the
-    /// experiments that use the model have no faults.
+    /// Wipes the machine and starts a new agent with `cpus` cores. No effect on the model, whose
+    /// experiments have no faults.
     pub(crate) fn reimage(&mut self, now: Timestamp, cpus: u64) {
         if let Self::Real(agent) = self {
             agent.reimage(now, cpus);
         }
     }
 
-    /// From its next start on it serves at another port.
+    /// Makes the agent listen on a different port from its next start.
     pub(crate) fn move_port(&mut self) {
         if let Self::Real(agent) = self {
             agent.move_port();
         }
     }
 
-    /// Where it serves, while its process is there; the model serves nothing.
+    /// The agent's address while its process runs. The model has none.
     pub(crate) fn address(&self) -> Option<String> {
         match self {
             Self::Model(_) => None,
@@ -112,7 +113,7 @@ impl AgentActor {
         }
     }
 
-    /// What it wrote down is gone, for injected bugs.
+    /// Discards the agent's checkpointed records, for injected bugs.
     pub(crate) fn forget_records(&mut self) {
         if let Self::Real(agent) = self {
             agent.forget_records();
@@ -127,7 +128,7 @@ impl AgentActor {
         }
     }
 
-    /// Time passed.
+    /// Handles the timers that are due.
     pub(crate) fn on_tick(&mut self, now: Timestamp) -> Vec<Act> {
         match self {
             Self::Model(machine) => machine.on_tick(now),
@@ -135,7 +136,7 @@ impl AgentActor {
         }
     }
 
-    /// The stream is open.
+    /// Handles the opening of the stream to the master.
     pub(crate) fn on_connected(&mut self, now: Timestamp) -> Vec<Act> {
         match self {
             Self::Model(machine) => machine.on_connected(),
@@ -143,7 +144,7 @@ impl AgentActor {
         }
     }
 
-    /// The stream is over.
+    /// Handles the closing of the stream to the master.
     pub(crate) fn on_closed(&mut self, now: Timestamp) -> Vec<Act> {
         match self {
             Self::Model(machine) => {
@@ -154,7 +155,7 @@ impl AgentActor {
         }
     }
 
-    /// The master said something.
+    /// Handles a message from the master.
     pub(crate) fn on_message(&mut self, now: Timestamp, message: MasterMessage) -> Vec<Act> {
         match self {
             Self::Model(machine) => machine.on_message(now, message),

@@ -1,11 +1,12 @@
-//! The agent's real core over containers that are nothing but outcomes.
+//! The agent's real core, with containers that are modelled only by their outcomes.
 //!
-//! A container takes a moment to start, lives as long as its command says (`sleep SECONDS`), ends
-//! with an exit code or by a signal, and sometimes ignores SIGTERM. All of it from the seed.
+//! A container takes a moment to start, runs as long as its command specifies (`sleep SECONDS`),
+//! ends with an exit code or a signal, and sometimes ignores SIGTERM. All of this derives from the
+//! seed.
 //!
-//! The agent's process may end while its containers go on ([`RealAgent::crash`]), or its machine
-//! may lose power and with it every container and what was not forced to the disk
-//! ([`RealAgent::lose_power`]). Another run goes on from what the disk holds.
+//! The agent process may crash while its containers keep running ([`RealAgent::crash`]), or its
+//! machine may lose power, and with it every container and all unsynced records
+//! ([`RealAgent::lose_power`]). The next process recovers from the disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -32,16 +33,16 @@ struct Container {
     key: Key,
     resources: Resources,
     lifetime: Option<Duration>,
-    /// Of a command that ends by itself.
+    /// The exit code if the command ends by itself.
     exit_code: i32,
     deaf_to_sigterm: bool,
     running: bool,
-    /// From its start to its work, and when that begins.
+    /// The warm-up time after the start, and the time at which the warm-up ends.
     warm_up: Duration,
     warm_at: Timestamp,
-    /// It ended while no agent was there, and its journal says how.
+    /// The outcome in the container's journal, if it ended while the agent was down.
     ended: Option<Outcome>,
-    /// What happens to it next.
+    /// The container's next event.
     next: Option<(Timestamp, Next)>,
 }
 
@@ -58,24 +59,25 @@ pub(crate) struct RealAgent {
     settings: Settings,
     total: Resources,
     rng: Rng,
-    /// The disk, and how much of it outlasts a loss of power.
+    /// The records on disk, and how many of them survive a power loss.
     records: Vec<Record>,
     n_durable: usize,
     n_boots: u32,
-    /// Set while no process is there: when the next one begins.
+    /// While the process is down, the time at which it restarts.
     returns_at: Option<Timestamp>,
-    /// Ends between the next write and what follows from it; back after that long.
+    /// If set, the process crashes between its next write and that write's effects, and stays down
+    /// this long.
     crash_after_persist: Option<Duration>,
     session: u64,
     containers: BTreeMap<ContainerId, Container>,
-    /// Probes under way, and what will come of them.
+    /// The probes in flight, with their predetermined results.
     probes: BTreeMap<(Timestamp, u64), (ContainerId, Which, Probed)>,
     n_probes: u64,
-    /// Containers that ever were.
+    /// All containers ever launched.
     begun: BTreeSet<ContainerId>,
     /// Updates that were sent at least once.
     sent: BTreeSet<Bytes>,
-    /// Which part of the commands that end by themselves fail.
+    /// The fraction of self-terminating commands that fail.
     failures: f64,
     bug: InjectedBug,
 }
@@ -110,7 +112,7 @@ impl RealAgent {
         }
     }
 
-    /// Everything it has is gone, and it starts as a new agent with so many cores.
+    /// Wipes the machine and starts a new agent with `cpus` cores.
     pub(crate) fn reimage(&mut self, now: Timestamp, cpus: u64) {
         self.total = machine_resources(cpus);
         self.settings = settings(&self.settings.hostname, &self.total);
@@ -124,18 +126,18 @@ impl RealAgent {
         self.containers.clear();
     }
 
-    /// What was written down is gone, and nobody else knows: a injected bug.
+    /// Silently discards the checkpointed records, as an injected bug.
     pub(crate) fn forget_records(&mut self) {
         self.records.clear();
         self.n_durable = 0;
     }
 
-    /// From its next start on it serves at another port.
+    /// Makes the agent listen on a different port from its next start.
     pub(crate) fn move_port(&mut self) {
         self.settings.address.1 += 1;
     }
 
-    /// Where it serves, while its process is there.
+    /// The agent's address while its process runs.
     pub(crate) fn address(&self) -> Option<String> {
         self.returns_at.is_none().then(|| self.settings.url())
     }
@@ -167,8 +169,8 @@ impl RealAgent {
         events.chain(own).chain(probe).min()
     }
 
-    /// The process ends; another begins after a while. With `torn` it ends only at its next
-    /// write, before anything follows from that.
+    /// Crashes the process and restarts it after `down`. With `torn`, the crash occurs at the next
+    /// write, before that write's effects.
     pub(crate) fn crash(&mut self, now: Timestamp, down: Duration, torn: bool) {
         if torn {
             self.crash_after_persist = Some(down);
@@ -177,7 +179,7 @@ impl RealAgent {
         }
     }
 
-    /// The machine goes down and is started anew after a while.
+    /// Powers off the machine and reboots it after `down`.
     pub(crate) fn lose_power(&mut self, now: Timestamp, down: Duration) -> Vec<Act> {
         self.returns_at = Some(now + down);
         self.crash_after_persist = None;
@@ -185,7 +187,7 @@ impl RealAgent {
         self.settings.boot_id = format!("boot-{}", self.n_boots);
         let mut acts = Vec::new();
         for record in self.records.split_off(self.n_durable) {
-            // What was said and not forced to the disk may never be said again.
+            // An update that was sent but not synced to disk may never be resent.
             if let Record::Progress(progress) = record
                 && let (Ok(framework), Ok(task)) = (
                     FrameworkId::try_from(&progress.framework_id),
@@ -206,7 +208,7 @@ impl RealAgent {
         acts
     }
 
-    /// Another process goes on from what the disk holds.
+    /// Starts a new process that recovers from the disk.
     fn returns(&mut self, now: Timestamp, acts: &mut Vec<Act>) {
         self.returns_at = None;
         self.probes.clear();
@@ -223,7 +225,7 @@ impl RealAgent {
         self.records = self.core.snapshot();
         self.n_durable = self.records.len();
         self.perform(now, effects, acts);
-        // The launcher tells of every container that the agent knows, and ends all others.
+        // The launcher reports every container that the agent knows, and kills all others.
         let left: Vec<ContainerId> = self.containers.keys().cloned().collect();
         for id in left.iter().filter(|id| !known.contains(id)) {
             self.signal(now, id, SIGKILL);
@@ -313,7 +315,7 @@ impl RealAgent {
             key: container.key.clone(),
             resources: container.resources.clone(),
         });
-        // A quarter of them has an image, of which something is told before.
+        // A quarter of the containers have an image, and report pull progress first.
         if id.as_str().ends_with(['0', '1', '2', '3']) {
             let (container, message) = (id.clone(), "pulling an image".to_owned());
             self.step(now, Input::Preparing { container, message }, acts);
@@ -384,7 +386,7 @@ impl RealAgent {
 
     fn step(&mut self, now: Timestamp, input: Input, acts: &mut Vec<Act>) {
         if self.returns_at.is_some() {
-            // What happens reaches nobody.
+            // The process is down, so the input is lost.
             return;
         }
         let effects = self.core.step(now, input);
@@ -449,7 +451,7 @@ impl RealAgent {
         }
     }
 
-    /// An update that is sent for the first time: the core sends them in order, one at a time.
+    /// Records an update when it is first sent. The core sends updates in order, one at a time.
     fn note_update(&mut self, message: &allotment_proto::allot::AgentMessage, acts: &mut Vec<Act>) {
         let Some(agent_message::Message::Update(update)) = &message.message else {
             return;
@@ -498,7 +500,7 @@ impl RealAgent {
         self.containers.insert(launch.container, container);
     }
 
-    /// A command that tells whether the task has begun its work.
+    /// Simulates a check command that reports whether the task has finished warming up.
     fn probe(&mut self, now: Timestamp, container: ContainerId, which: Which, timeout: Duration) {
         let max = Duration::from_millis(200);
         let takes = rng::between(&mut self.rng, Duration::from_millis(1), max);
@@ -553,7 +555,8 @@ impl RealAgent {
     }
 }
 
-/// A core that goes on from records, what it does first, and the containers that it knows.
+/// Recovers a core from records. Returns it with its initial effects and the containers that it
+/// knows.
 fn recovered(
     settings: &Settings,
     records: &[Record],
@@ -562,7 +565,7 @@ fn recovered(
 ) -> (Core, Vec<Effect>, BTreeSet<ContainerId>) {
     let mut checkpoint = Checkpoint::default();
     for record in records {
-        // A record about a task whose own record was lost says nothing.
+        // A record about a task whose own record was lost is ignored.
         let _ = checkpoint.apply(record.clone());
     }
     let known = checkpoint.containers().into_iter().map(|c| c.container);

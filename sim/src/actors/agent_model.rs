@@ -1,8 +1,8 @@
-//! A machine of the cluster: the agent's side of the protocol, with containers that are nothing
-//! but outcomes.
+//! A model of an agent: the agent's side of the protocol, with containers that are modelled only by
+//! their outcomes.
 //!
-//! [`Machine`] follows the contract in `allot/v1/agent.proto` by the letter and decides nothing
-//! else; what a task does is read from its command (`sleep SECONDS`, `sleep infinity`).
+//! [`Machine`] implements exactly the contract in `allot/v1/agent.proto` and decides nothing else.
+//! A task's behaviour is read from its command (`sleep SECONDS`, `sleep infinity`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -17,15 +17,15 @@ use fastrand::Rng;
 
 use super::agent::{Act, Key};
 
-/// How long until an unacknowledged update is sent again, the first time and at most (Mesos:
-/// 10 s doubling to 10 min).
+/// The initial and maximum retry intervals of an unacknowledged update (Mesos: 10 s doubling to 10
+/// min).
 const RETRY: ExponentialBackoff =
     ExponentialBackoff::new(Duration::from_secs(10), Duration::from_secs(600));
 
-/// Between two attempts to reach the master.
+/// The interval between attempts to connect to the master.
 const RECONNECT: Duration = Duration::from_secs(1);
 
-/// From a kill to the end of its container.
+/// The time from a kill until the container ends.
 const DYING: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
@@ -39,9 +39,10 @@ struct Update {
 struct Task {
     info: mesos::TaskInfo,
     state: TaskState,
-    /// When its container ends, and how; `None`: it ended, or runs until it is killed.
+    /// When the container ends, and in which state. `None` if it has ended or runs until it is
+    /// killed.
     ends: Option<(Timestamp, TaskState)>,
-    /// Not acknowledged yet, oldest first; only the first was sent.
+    /// The unacknowledged updates, oldest first. Only the first has been sent.
     updates: VecDeque<Update>,
 }
 
@@ -68,7 +69,7 @@ pub(crate) struct Machine {
     n_sessions: u64,
     tasks: BTreeMap<Key, Task>,
     frameworks: BTreeMap<FrameworkId, mesos::FrameworkInfo>,
-    /// Container ends and retries, so that finding the next one is cheap.
+    /// The times of container exits and retries, ordered so that finding the next one is cheap.
     alarms: BTreeSet<(Timestamp, Key)>,
 }
 
@@ -156,7 +157,7 @@ impl Machine {
         }
     }
 
-    /// The stream is open: register.
+    /// Registers with the master once the stream is open.
     pub(crate) fn on_connected(&mut self) -> Vec<Act> {
         self.n_sessions += 1;
         let info = mesos::AgentInfo {
@@ -179,7 +180,7 @@ impl Machine {
             boot_id: "boot".to_owned(),
             tasks: tasks.collect(),
             frameworks: self.frameworks.values().cloned().collect(),
-            // No simulated framework has any.
+            // No simulated framework has executors.
             executors: Vec::new(),
             host: None,
             attempt: Some(allot::Attempt {
@@ -206,7 +207,7 @@ impl Machine {
         match message.message {
             Some(M::Registered(registered)) => self.on_registered(now, &registered, &mut acts),
             Some(M::Rejected(_)) => {
-                // Nothing is known of it any more: start over as a new agent, without tasks.
+                // The master no longer knows this agent: start over as a new agent, without tasks.
                 self.id = None;
                 for (key, task) in std::mem::take(&mut self.tasks) {
                     if !convert::is_terminal(task.state) {
@@ -349,7 +350,7 @@ impl Machine {
         }
     }
 
-    /// A new update of a task; it is sent when those before it are acknowledged.
+    /// Queues a status update. It is sent once the earlier ones are acknowledged.
     fn update(&mut self, now: Timestamp, key: &Key, state: TaskState, acts: &mut Vec<Act>) {
         let uuid = Bytes::copy_from_slice(&self.rng.u128(..).to_be_bytes());
         let agent_id = self.id.as_ref().map(Into::into);
@@ -417,7 +418,7 @@ fn key(framework: &mesos::FrameworkId, task: &mesos::TaskId) -> Option<Key> {
     ))
 }
 
-/// How long `sleep SECONDS` runs; `None` for what runs until it is killed.
+/// How long `sleep SECONDS` runs, or `None` for a task that runs until it is killed.
 pub(crate) fn lifetime(task: &mesos::TaskInfo) -> Option<Duration> {
     let command = task.command.as_ref()?;
     super::agent_setup::lifetime(if command.shell() {

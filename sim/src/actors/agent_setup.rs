@@ -1,12 +1,12 @@
-//! How simulated agents are set up, and what they read from the commands of tasks.
+//! The settings of simulated agents, and the parsing of simulated task commands.
 
 use std::time::Duration;
 
 use allotment_agent::core::{ExecutorSettings, LogBound, Settings};
 use allotment_types::{Fixed, Name, Ranges, Resources};
 
-/// How long `sleep SECONDS` runs, by itself or in a shell; `None` for what runs until it is
-/// killed.
+/// How long `sleep SECONDS` runs, directly or in a shell, or `None` for a task that runs until it
+/// is killed.
 pub(crate) fn lifetime(argv: &[String]) -> Option<Duration> {
     let line = argv.join(" ");
     let (_, seconds) = line.rsplit_once("sleep ")?;
@@ -14,20 +14,21 @@ pub(crate) fn lifetime(argv: &[String]) -> Option<Duration> {
     Duration::try_from_secs_f64(seconds).ok()
 }
 
-/// How long `warm-up SECONDS` takes, which comes before everything else.
+/// The duration of the `warm-up SECONDS` prefix of a command.
 pub(crate) fn warm_up(argv: &[String]) -> Option<Duration> {
     let (_, line) = argv.last()?.split_once("warm-up ")?;
     let (seconds, _) = line.split_once(';')?;
     Some(Duration::from_secs(seconds.parse().ok()?))
 }
 
-/// A machine of the cluster with faults: memory and ports go with its cores.
+/// The resources of a machine in a fault simulation: its cores, proportional memory and a range of
+/// ports.
 pub(crate) fn machine_resources(cpus: u64) -> Resources {
     Resources::cpus_mem(Fixed::units(cpus), Fixed::units(cpus * 2048))
         .with_ranges(Name::PORTS, Ranges::new([(31_000, 31_099)]))
 }
 
-/// How its agent is set up.
+/// The settings of a machine's agent.
 pub(crate) fn settings(name: &str, total: &Resources) -> Settings {
     let defaults = allotment_agent::Config::default();
     Settings {

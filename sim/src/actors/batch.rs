@@ -1,5 +1,4 @@
-//! The batch framework in the simulator: its real core, a scripted user, and a database that is
-//! a few maps.
+//! The batch framework in the simulator: its real core, a scripted user, and an in-memory database.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -29,30 +28,31 @@ pub(crate) struct Batch {
     core: Core,
     rng: Rng,
     durable: Durable,
-    /// The runs of jobs that were launched and not heard to be over, as its user sees them.
+    /// The launched runs that have not been reported as terminal, by job, from the user's point of
+    /// view.
     runs: BTreeMap<String, TaskId>,
-    /// Every job whose end was recorded, for ever.
+    /// Every job whose completion was ever recorded.
     recorded: BTreeSet<JobKey>,
-    /// Submissions to come: jobs and how long each runs.
+    /// Future submissions: the time, the number of jobs and the run time of each.
     script: VecDeque<(Timestamp, u32, Duration)>,
     submitted: u32,
-    /// What each job asks, in thousandths of a core.
+    /// The CPU request of each job, in thousandths of a core.
     job_cpus_milli: u64,
-    /// Whether the jobs that its user submits leave output.
+    /// Whether the submitted jobs produce output.
     pub(crate) has_output: bool,
-    /// When the user next looks for held jobs, to release them.
+    /// When the user next checks for held jobs to release.
     look_at: Timestamp,
-    /// Where it dies in its next step that writes.
+    /// The point at which the process crashes in its next step that writes.
     die_at: Option<CrashPoint>,
-    /// It died in a step and was not started again yet.
+    /// Whether the process has crashed in a step and not yet restarted.
     dead: bool,
     bug: InjectedBug,
 }
 
-/// How often the user looks for held jobs: those whose container could not be started.
+/// How often the user checks for jobs that are held because their container could not be started.
 const LOOK: Duration = Duration::from_secs(60);
 
-/// HTCondor's JobStatus and HoldReasonCode: its container could not be started.
+/// HTCondor's `JobStatus` and `HoldReasonCode` for a job whose container could not be started.
 const HELD: u32 = 5;
 const CANNOT_START: u32 = 6;
 
@@ -125,7 +125,7 @@ impl Batch {
             let input = Input::Request(0, Request::Submit(request));
             deeds.extend(self.step(now, input)?);
             if self.dead && self.durable.next_cluster == next_cluster {
-                // No answer came and the queue does not have them: the user submits again.
+                // There was no response and the jobs are not in the queue, so the user resubmits.
                 self.script.push_front((at, jobs, runs));
             } else {
                 self.submitted += jobs;
@@ -174,7 +174,7 @@ impl Batch {
         self.step(now, input)
     }
 
-    /// The output of a run is here, or gone with its agent.
+    /// Handles the end of an output transfer: the output has arrived, or was lost with its agent.
     pub(crate) fn on_fetched(
         &mut self,
         now: Timestamp,
@@ -247,8 +247,8 @@ impl Batch {
         Ok(deeds)
     }
 
-    /// Nothing is launched that another process would not know of, and a job that runs is not
-    /// started again before it is heard that its run is over, or out of reach.
+    /// Checks that every launched task is persisted, and that a running job is not relaunched
+    /// before its run is reported as terminal or unreachable.
     fn on_launch(&mut self, call: &Call) -> Result<(), BrokenInvariant> {
         let Call::Accept { tasks, .. } = call else {
             return Ok(());
@@ -289,7 +289,7 @@ impl Batch {
         }
     }
 
-    /// The database, as `allotment_batch::store` keeps it.
+    /// Applies a record to the database, as `allotment_batch::store` does.
     fn write(&mut self, record: Record) -> Result<(), BrokenInvariant> {
         match record {
             Record::Job(..) if self.bug == InjectedBug::BatchForgetsJobs => {}
@@ -304,7 +304,8 @@ impl Batch {
                 self.durable.factories.insert(id, *stored);
             }
             Record::Job(key, stored) => {
-                // The only thing here that another run would not mend.
+                // A container that cannot start is the only failure here that a retry would not
+                // fix.
                 if stored.status == HELD && stored.hold_code != CANNOT_START {
                     return Err(broken!(
                         "a job is held only for failures that a retry cannot fix: {key} is held \
@@ -336,7 +337,7 @@ impl Batch {
         Ok(())
     }
 
-    /// Another process with what the database holds.
+    /// Starts a new process that recovers from the database.
     pub(crate) fn restart(
         &mut self,
         now: Timestamp,
@@ -365,7 +366,7 @@ impl Batch {
     }
 }
 
-/// The job of which this is a run: `CLUSTER.PROC.START-NONCE`.
+/// The job that a run's task ID, `CLUSTER.PROC.START-NONCE`, belongs to.
 fn job_of(task: &TaskId) -> &str {
     let task = task.as_str();
     task.rsplit_once('.').map_or(task, |(job, _)| job)

@@ -1,5 +1,5 @@
-//! Two elastic frameworks over the SDK's session types: as simple as a framework can be that
-//! uses what it is offered, gives back the rest, and asks for nothing while it needs nothing.
+//! Two minimal elastic frameworks on the SDK's session types. They use what they are offered,
+//! decline the rest, and suppress offers while idle.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -11,13 +11,13 @@ use allotment_types::{AgentId, Resources, TaskId, Timestamp};
 use super::task_kinds::Make;
 use crate::error::{BrokenInvariant, broken};
 
-/// How long until tasks that nothing good is known of are asked about again. A master that waits
-/// for an agent to come back gives no answer, so once is not enough (Mesos: `reconciliation.md`).
+/// The interval at which tasks not confirmed as running are reconciled. A master that waits for an
+/// agent to re-register does not answer, so once is not enough (Mesos: `reconciliation.md`).
 const RECONCILE: Duration = Duration::from_secs(60);
-/// How long a kill has before it is repeated.
+/// The minimum interval before a kill is repeated.
 const KILL_AGAIN: Duration = Duration::from_secs(5);
 
-/// A change of what a framework wants.
+/// A change in a framework's demand.
 #[derive(Debug, Clone)]
 pub(crate) enum Demand {
     /// A batch job: one task of each length.
@@ -28,7 +28,7 @@ pub(crate) enum Demand {
 
 #[derive(Debug, Clone)]
 struct PendingTask {
-    /// `None`: an instance of the service.
+    /// The task's job, or `None` for an instance of the service.
     job: Option<usize>,
     lasts: Option<Duration>,
     since: Timestamp,
@@ -40,15 +40,17 @@ struct Running {
     agent: AgentId,
     up: bool,
     killed: bool,
-    /// Heard of since the last connection broke: a master that begins anew may not know it.
+    /// Whether an update has arrived since the last disconnection. Otherwise a new master may not
+    /// know the task.
     confirmed: bool,
-    /// Its agent was unreachable, so another does its work: it counts no more.
+    /// Whether the task was replaced because its agent was unreachable, so that it no longer
+    /// counts.
     replaced: bool,
-    /// From when on a sign of life brings it another kill.
+    /// The earliest time at which a running update triggers another kill.
     kill_again_at: Timestamp,
 }
 
-/// How one job went.
+/// The submission and completion times of one job.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct JobTimes {
     pub(crate) submitted: Timestamp,
@@ -62,23 +64,23 @@ pub(crate) struct JobTimes {
 pub(crate) struct Elastic {
     prefix: String,
     needs: Resources,
-    /// What is wanted when, soonest first.
+    /// Future demand changes, earliest first.
     script: VecDeque<(Timestamp, Demand)>,
     waiting: VecDeque<PendingTask>,
     running: BTreeMap<TaskId, Running>,
     jobs: Vec<JobTimes>,
-    /// From wanting an instance to its running, one entry per instance.
+    /// For each instance, the time from being requested until it ran.
     waits: Vec<Duration>,
     instances_wanted: usize,
     suppressed: bool,
     launched: u64,
     reconcile_at: Timestamp,
-    /// What the tasks that it launches from now on are like.
+    /// The profile of the tasks launched from now on.
     pub(crate) make: Make,
 }
 
 impl Elastic {
-    /// Every task asks `needs` and is named `PREFIX-NUMBER`.
+    /// Every task requests `needs` and is named `PREFIX-NUMBER`.
     pub(crate) fn new(prefix: &str, needs: Resources, script: Vec<(Timestamp, Demand)>) -> Self {
         Self {
             prefix: prefix.to_owned(),
@@ -101,7 +103,7 @@ impl Elastic {
         &self.jobs
     }
 
-    /// From wanting an instance to its running, for each that ran.
+    /// For each instance that ran, the time from being requested until it ran.
     pub(crate) fn waits(&self) -> &[Duration] {
         &self.waits
     }
@@ -128,7 +130,7 @@ impl Elastic {
         script.into_iter().chain([self.reconcile_at]).min()
     }
 
-    /// Everything that will be wanted is wanted already.
+    /// Whether all scripted demand changes have been applied.
     pub(crate) fn script_is_over(&self) -> bool {
         self.script.is_empty()
     }
@@ -162,7 +164,7 @@ impl Elastic {
             .filter(|(_, running)| wanted(running))
             .map(|(task, running)| (task.clone(), Some(running.agent.clone())))
             .collect();
-        // Without a task it would ask for all there are.
+        // An empty list would reconcile all tasks.
         if !tasks.is_empty() {
             calls.push(Call::Reconcile(tasks));
         }
@@ -208,7 +210,7 @@ impl Elastic {
         }
     }
 
-    /// Asks for offers when something waits, and for none when nothing does.
+    /// Revives offers when tasks are waiting, and suppresses them otherwise.
     fn ask(&mut self, calls: &mut Vec<Call>) {
         let idle = self.waiting.is_empty();
         if idle != self.suppressed {
@@ -312,7 +314,7 @@ impl Elastic {
                 running.up = up;
                 running.confirmed = true;
                 if update.state == TaskState::TaskUnreachable && !running.killed {
-                    // It may never come back; if it does, it is killed.
+                    // The task may never return. If it does, it is killed.
                     running.killed = true;
                     running.replaced = true;
                     let pending = running.pending.clone();
@@ -349,8 +351,9 @@ impl Elastic {
         }
     }
 
-    /// A kill may have been lost with a master; a sign of life asks for another. Not at once: a
-    /// master may answer a kill with the latest sign of life that it told.
+    /// Repeats a kill, which may have been lost with a master, when the task is reported as
+    /// running. The repetition is delayed because a master may answer a kill with the task's latest
+    /// state.
     fn kill_again(&mut self, now: Timestamp, update: &Update, calls: &mut Vec<Call>) {
         let Some(running) = self.running.get_mut(&update.task) else {
             return;
@@ -369,7 +372,8 @@ impl Elastic {
         }
     }
 
-    /// Every job is done and the service has its instances: nobody starves beside free resources.
+    /// Checks that every job is done and the service has its instances, so that nothing starves
+    /// while resources are free.
     pub(crate) fn check_settled(&self) -> Result<(), BrokenInvariant> {
         let mut jobs = self.jobs.iter().enumerate();
         if let Some((job, times)) = jobs.find(|(_, job)| job.done.is_none()) {

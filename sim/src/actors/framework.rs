@@ -1,5 +1,4 @@
-//! What sits behind a framework's session: the elastic framework, or the cores of those that
-//! ship with Allotment.
+//! The framework behind a session: the elastic framework, or the core of a built-in framework.
 
 use std::time::Duration;
 
@@ -18,28 +17,29 @@ use crate::error::BrokenInvariant;
 use crate::experiments::lab::Tenant;
 use crate::faults::CrashPoint;
 
-/// What a framework does to the world.
+/// An effect of a framework on the simulated world.
 #[derive(Debug)]
 pub(crate) enum Deed {
-    /// Say this to the master.
+    /// Send this call to the master.
     Call(Call),
-    /// The same with extras.
+    /// Send this call with extras.
     CallWith(Call, Extras),
-    /// Make this durable in the masters' store; one at a time, repeated until it is.
+    /// Persist this in the masters' store. Commits run one at a time and are retried until they
+    /// succeed.
     Commit(allot::StoreCommitRequest),
-    /// Bring home what a run left on its agent; that takes so long.
+    /// Fetch a run's output from its agent, which takes the given time.
     Fetch {
         run: (AgentId, TaskId),
         takes: Duration,
     },
-    /// The process dies here, and another begins.
+    /// The process crashes at this point and is restarted.
     Die,
 }
 
 /// A framework.
 #[derive(Debug)]
 pub(crate) enum FrameworkActor {
-    /// As simple as a framework can be.
+    /// A minimal framework.
     Elastic(Box<Elastic>),
     /// The services framework's core; its state lives in the masters' store.
     Services(Box<Services>),
@@ -47,7 +47,7 @@ pub(crate) enum FrameworkActor {
     Batch(Box<Batch>),
     /// The Spark framework's core; its state lives in the masters' store.
     Spark(Box<Spark>),
-    /// A framework of the laboratory.
+    /// A framework of a scenario file.
     Tenant(Box<Tenant>),
 }
 
@@ -63,7 +63,7 @@ impl FrameworkActor {
         }
     }
 
-    /// Time passed.
+    /// Handles the timers that are due.
     pub(crate) fn on_tick(&mut self, now: Timestamp) -> Result<Vec<Deed>, BrokenInvariant> {
         match self {
             Self::Elastic(actor) => Ok(calls(actor.on_tick(now))),
@@ -84,7 +84,7 @@ impl FrameworkActor {
         }
     }
 
-    /// The session says something.
+    /// Handles an event from the session.
     pub(crate) fn on_event(
         &mut self,
         now: Timestamp,
@@ -99,7 +99,7 @@ impl FrameworkActor {
         }
     }
 
-    /// What was committed is durable.
+    /// Handles the completion of a commit.
     pub(crate) fn on_stored(&mut self, now: Timestamp) -> Result<Vec<Deed>, BrokenInvariant> {
         match self {
             Self::Services(actor) => actor.on_stored(now),
@@ -108,7 +108,7 @@ impl FrameworkActor {
         }
     }
 
-    /// What a run left has been fetched, or is gone with its agent.
+    /// Handles the end of an output transfer: the output has arrived, or was lost with its agent.
     pub(crate) fn on_fetched(
         &mut self,
         now: Timestamp,
@@ -123,7 +123,7 @@ impl FrameworkActor {
         }
     }
 
-    /// The process dies in its next step that writes.
+    /// Makes the process crash in its next step that writes.
     pub(crate) fn die_at(&mut self, at: CrashPoint) {
         match self {
             Self::Elastic(_) | Self::Tenant(_) => {}
@@ -133,7 +133,7 @@ impl FrameworkActor {
         }
     }
 
-    /// Whether another process can go on where this one died.
+    /// Whether the framework can recover after a crash.
     pub(crate) fn keeps_state(&self) -> bool {
         match self {
             Self::Services(_) | Self::Spark(_) | Self::Batch(_) => true,
@@ -141,8 +141,7 @@ impl FrameworkActor {
         }
     }
 
-    /// The process died and another begins with what was durable. Returns the framework's id as
-    /// it was kept.
+    /// Starts a new process that recovers the persisted state. Returns the persisted framework ID.
     pub(crate) fn restart(
         &mut self,
         now: Timestamp,
@@ -156,8 +155,8 @@ impl FrameworkActor {
         }
     }
 
-    /// Whether the masters' store has what a framework that lives from it must know of tasks that
-    /// it launches now.
+    /// Checks that a framework backed by the masters' store has persisted the tasks that it is
+    /// launching.
     pub(crate) fn check_kept(
         &self,
         launched: &[Task],
@@ -170,7 +169,7 @@ impl FrameworkActor {
         }
     }
 
-    /// After everything settled: what was wanted is there.
+    /// Checks that the framework's demand is satisfied after the cluster has settled.
     pub(crate) fn check_settled(&self) -> Result<(), BrokenInvariant> {
         match self {
             Self::Elastic(actor) => actor.check_settled(),
@@ -181,7 +180,7 @@ impl FrameworkActor {
         }
     }
 
-    /// The batch framework, when it is one.
+    /// The batch framework, if this is it.
     #[cfg(test)]
     pub(crate) fn batch(&self) -> Option<&Batch> {
         match self {
@@ -190,7 +189,7 @@ impl FrameworkActor {
         }
     }
 
-    /// The Spark framework, when it is one.
+    /// The Spark framework, if this is it.
     pub(crate) fn spark(&self) -> Option<&Spark> {
         match self {
             Self::Spark(actor) => Some(actor),
@@ -198,7 +197,7 @@ impl FrameworkActor {
         }
     }
 
-    /// The elastic framework, when it is one.
+    /// The elastic framework, if this is one.
     pub(crate) fn elastic(&self) -> Option<&Elastic> {
         match self {
             Self::Elastic(actor) => Some(actor),
@@ -206,7 +205,7 @@ impl FrameworkActor {
         }
     }
 
-    /// Its tasks are of this make from now on, if it is one that its users can choose.
+    /// Sets the profile of future tasks, if the framework's users can choose it.
     pub(crate) fn makes(&mut self, make: Make) {
         match self {
             Self::Elastic(actor) => actor.make = make,
@@ -215,7 +214,7 @@ impl FrameworkActor {
         }
     }
 
-    /// The laboratory's framework, when it is one.
+    /// The scenario file's framework, if this is one.
     pub(crate) fn tenant(&self) -> Option<&Tenant> {
         match self {
             Self::Tenant(actor) => Some(actor),

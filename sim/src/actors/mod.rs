@@ -1,7 +1,7 @@
-//! Who takes part in a cluster: agents and frameworks.
+//! The actors of a cluster: agents and frameworks.
 //!
 //! - `agent`: an agent, with the real core (`agent_core`) or a cheap model of it (`agent_model`);
-//!   `agent_setup`: its settings; `task_kinds`: what tasks do there.
+//!   `agent_setup`: its settings; `task_kinds`: the behaviour of its tasks.
 //! - `framework`: a framework, with the core of `services`, `batch` or `spark`, or `elastic`.
 
 pub(super) mod agent;

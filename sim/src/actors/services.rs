@@ -1,5 +1,5 @@
-//! The services framework in the simulator: its real core, a scripted user, and the way of its
-//! records into the masters' store as its own edge goes it: effects wait for their write.
+//! The services framework in the simulator: its real core and a scripted user. Records go to the
+//! masters' store as in the real driver, so effects wait for their write.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -25,7 +25,7 @@ const NAMESPACE: &str = "services";
 /// Each app depends on the one before it.
 const N_APPS: usize = 3;
 
-/// What a user asks for.
+/// A change that the user requests.
 #[derive(Debug, Clone)]
 enum AppChange {
     Create {
@@ -48,7 +48,7 @@ enum AppChange {
         instances: usize,
         is_stuck: bool,
     },
-    /// Makes the first app fit again, and names no other.
+    /// Makes the first app fit again, without touching the others.
     Fix,
 }
 
@@ -59,26 +59,26 @@ pub(crate) struct Services {
     settings: Settings,
     rng: Rng,
     script: VecDeque<(Timestamp, AppChange)>,
-    /// How many instances each app should have; absent: the app is gone or never was.
+    /// The desired instance count of each app. Deleted and uncreated apps have no entry.
     wanted: BTreeMap<usize, usize>,
-    /// Answers that are due, and what is wanted if they are good.
+    /// The unanswered requests, with the change that each makes if it succeeds.
     asked: BTreeMap<u64, AppChange>,
     next_request: u64,
-    /// Stepped and not yet written.
+    /// The output of steps that has not been written yet.
     queued: Effects<Record, Effect>,
-    /// The store, including the write under way.
+    /// The contents of the store, including the write in progress.
     stored: BTreeMap<String, Value>,
     /// Effects whose records are being written.
     writing: Option<Vec<Effect>>,
     probes: BTreeMap<(Timestamp, u64), (TaskId, usize)>,
     next_probe: u64,
-    /// Where it dies in its next step that writes.
+    /// The point at which the process crashes in its next step that writes.
     die_at: Option<CrashPoint>,
     bug: InjectedBug,
 }
 
 impl Services {
-    /// A user with a few apps who changes his mind `changes` times within `busy`.
+    /// A user with a few apps who makes `changes` changes within `busy`.
     pub(crate) fn new(seed: u64, changes: usize, busy: Duration, bug: InjectedBug) -> Self {
         let mut rng = rng::stream(seed, "services");
         let settings = Settings {
@@ -207,7 +207,8 @@ impl Services {
         self.queued.append(effects);
     }
 
-    /// Starts to write what is queued, or performs it when there is nothing to write.
+    /// Starts writing the queued records, or performs the queued effects if there is nothing to
+    /// write.
     fn flush(&mut self, now: Timestamp) -> Result<Vec<Deed>, BrokenInvariant> {
         if self.writing.is_some() {
             return Ok(Vec::new());
@@ -273,7 +274,7 @@ impl Services {
                     if answer.status >= 500 {
                         return Err(broken!("services responded with {answer:?}"));
                     }
-                    // An app that is not there is deleted, whoever did it.
+                    // A missing app counts as deleted, regardless of which request deleted it.
                     let gone =
                         matches!(change, Some(AppChange::Delete { .. })) && answer.status == 404;
                     if let Some(change) = change
@@ -325,8 +326,8 @@ impl Services {
         }
     }
 
-    /// Another process with what the store holds; requests under way are never answered, so
-    /// what they asked for may or may not come.
+    /// Starts a new process that recovers from the store. Requests in flight are never answered,
+    /// and may or may not have been applied.
     pub(crate) fn restart(
         &mut self,
         now: Timestamp,
@@ -349,7 +350,7 @@ impl Services {
         self.writing = None;
         self.die_at = None;
         self.probes.clear();
-        // What was asked and not answered is asked again, as a user would.
+        // Unanswered requests are repeated, as a user would repeat them.
         for (_, change) in std::mem::take(&mut self.asked).into_iter().rev() {
             self.script.push_front((Timestamp::ZERO, change));
         }
@@ -375,7 +376,7 @@ impl Services {
     }
 }
 
-/// Nothing is launched that another process would not know of.
+/// Checks that every launched task is persisted, so that a restarted process would know it.
 pub(crate) fn check_kept(launched: &[Task], registry: &Registry) -> Result<(), BrokenInvariant> {
     let entries = registry.store.get(NAMESPACE).into_iter().flatten();
     let instances = entries.filter(|(key, _)| key.starts_with("instance/"));
@@ -468,7 +469,7 @@ fn definition(app: usize, instances: usize) -> Value {
 
 fn request(change: &AppChange) -> Request {
     match change {
-        // PUT, so that asking again does no harm.
+        // PUT is idempotent, so the request can be repeated.
         AppChange::Create { app, instances } => Request::PutApp {
             id: id(app),
             body: definition(*app, *instances),

@@ -1,4 +1,4 @@
-//! What tasks are like beside how long they run.
+//! The properties of simulated tasks other than their run time.
 
 use std::fmt;
 use std::time::Duration;
@@ -7,24 +7,24 @@ use allotment_framework_sdk::api::{CommandInfo, HealthCheck, health_check};
 use allotment_framework_sdk::{Command, Task};
 use allotment_types::{Resources, TaskId};
 
-/// How long [`Make::SlowStart`] takes to begin its work, at most: half of the grace period.
+/// The maximum warm-up time of [`Make::SlowStart`], in seconds: half of the grace period.
 const WARM_UP_MAX: u64 = 30;
-/// So many tasks of [`Make::Large`] are large, and so long is their environment: those on one
-/// machine are more than fits into a message.
+/// The number of large tasks under [`Make::Large`], and the size of their environment. Those on one
+/// machine together exceed the message size limit.
 const LARGE_TASKS: u64 = 24;
 const LARGE_LEN: usize = 3 * 1024 * 1024;
 
-/// What a framework's tasks are like.
+/// The profile of a framework's tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Make {
-    /// They begin at once, and nobody looks after them.
+    /// Tasks start immediately and have no health check.
     #[default]
     Plain,
-    /// They take a while to begin their work, and have a health check that gives them time.
+    /// Tasks take a while to warm up, and have a health check with a grace period.
     SlowStart,
-    /// Their environment is long.
+    /// Tasks have a large environment.
     Large,
-    /// They leave output, which takes a while to bring home. Of the batch framework alone.
+    /// Tasks produce output that takes a while to transfer. Only for the batch framework.
     Output,
 }
 
@@ -40,7 +40,7 @@ impl fmt::Display for Make {
 }
 
 impl Make {
-    /// A framework's task number `number`, which runs so long.
+    /// Builds a framework's task number `number`, with the given run time.
     pub(crate) fn task(
         self,
         id: TaskId,
@@ -66,8 +66,8 @@ impl Make {
     }
 }
 
-/// One failure ends the task, but none counts while it may still be starting; and an answer may
-/// take as long as it likes.
+/// A health check that kills the task after one failure outside the grace period, and has no
+/// timeout.
 fn patient_check() -> HealthCheck {
     HealthCheck {
         r#type: Some(health_check::Type::Command.into()),

@@ -1,4 +1,4 @@
-//! The allocation module under observation: the master owns one end, the checks hold the other.
+//! An instrumented allocation module, shared between the master and the checks.
 
 use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};
@@ -14,23 +14,23 @@ use allotment_types::{AgentId, FrameworkId, Resources, Role, Timestamp};
 
 use crate::faults::injected_bug::InjectedBug;
 
-/// A shared allocator.
+/// A shared handle to an allocator.
 #[derive(Debug, Clone)]
 pub(crate) struct Watched {
     inner: Arc<Mutex<Inner>>,
     bug: InjectedBug,
-    /// Whether somebody looks at what was touched.
+    /// Whether changed agents are tracked for the checks.
     checked: bool,
 }
 
 #[derive(Debug)]
 struct Inner {
     module: Box<dyn Allocator>,
-    /// Agents of which something was said or given since somebody looked.
+    /// The agents that were updated or allocated from since the last check.
     touched: BTreeSet<AgentId>,
 }
 
-/// The module, while nobody else can have it.
+/// Exclusive access to the module.
 struct Module<'a>(MutexGuard<'a, Inner>);
 
 impl Deref for Module<'_> {
@@ -48,7 +48,7 @@ impl DerefMut for Module<'_> {
 }
 
 impl Watched {
-    /// `checked`: somebody asks what was touched.
+    /// With `checked`, changed agents are tracked.
     pub(crate) fn new(module: Box<dyn Allocator>, bug: InjectedBug, checked: bool) -> Self {
         Self {
             inner: Arc::new(Mutex::new(Inner {
@@ -60,7 +60,7 @@ impl Watched {
         }
     }
 
-    /// Agents of which something was said or given since this was asked.
+    /// Takes the agents that were updated or allocated from since the last call.
     pub(crate) fn take_touched(&self) -> BTreeSet<AgentId> {
         std::mem::take(&mut self.module().0.touched)
     }
@@ -69,7 +69,7 @@ impl Watched {
         Module(self.inner.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The module, to be told something about an agent.
+    /// Locks the module for an update to an agent, and marks the agent as changed.
     fn about(&self, agent: &AgentId) -> Module<'_> {
         let mut module = self.module();
         if self.checked && !module.0.touched.contains(agent) {

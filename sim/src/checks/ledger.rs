@@ -1,7 +1,8 @@
-//! The cluster's books, kept a second time from nothing but what the master hears and says.
+//! Independent resource accounting, derived only from the messages that the master receives and
+//! sends.
 //!
-//! The master has its own sums and the allocator a third set. Here every offer and launch that
-//! passes the master's streams is written down, and all three must agree after every step.
+//! The master and the allocator each keep their own accounts. The ledger records every offer and
+//! launch on the master's streams, and all three must agree after every step.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,7 +24,7 @@ struct Offered {
     since: Timestamp,
 }
 
-/// Resources that were offered to a framework, which did not answer.
+/// Resources of an offer that a framework left unanswered.
 #[derive(Debug)]
 struct Withheld {
     resources: Resources,
@@ -43,31 +44,31 @@ struct Account {
     tasks: BTreeMap<Key, Used>,
 }
 
-/// What of a fact that the master takes in matters here. Most facts are pings and ticks: a copy of
-/// each would cost more than the books.
+/// The part of a master input that the ledger needs. Most inputs are pings and ticks, and cloning
+/// each would cost more than the accounting.
 #[derive(Debug)]
 pub(crate) enum Heard {
     /// A framework accepts or declines.
     Answer { stream: u64, offers: Vec<String> },
-    /// A framework wants all offers again.
+    /// A framework revives offers.
     Revive { stream: u64 },
-    /// An agent says what it has.
+    /// An agent registers with its resources and tasks.
     Register {
         stream: u64,
         register: Box<allot::Register>,
     },
-    /// A task of an agent is over; which, if its ids are any.
+    /// A task on an agent reached a terminal state. The task is `None` if its IDs are invalid.
     Ended { stream: u64, task: Option<Key> },
-    /// An agent leaves for good.
+    /// An agent leaves permanently.
     Unregister { stream: u64 },
-    /// A framework's stream is over.
+    /// A framework's stream closed.
     FrameworkGone { stream: u64 },
-    /// An agent's stream is over.
+    /// An agent's stream closed.
     AgentGone { stream: u64 },
 }
 
 impl Heard {
-    /// `None` for what changes no account.
+    /// Returns `None` for inputs that change no account.
     pub(crate) fn of(input: &Input) -> Option<Self> {
         match input {
             Input::FrameworkCall { conn, call } => {
@@ -127,25 +128,26 @@ pub(crate) struct Ledger {
     registering: BTreeMap<u64, allot::Register>,
     /// Agents whose accounts changed since they were compared.
     touched: BTreeSet<AgentId>,
-    /// How many cores each role may have at most.
+    /// The maximum number of cores of each role.
     pub(crate) limits: BTreeMap<String, u64>,
-    /// How long an offer stands, and what a framework that let one expire is not offered again.
+    /// The lifetime of an offer, and the resources withheld from frameworks that let an offer
+    /// expire.
     offer_timeout: Duration,
     withheld: BTreeMap<(FrameworkId, AgentId), Withheld>,
 }
 
 impl Ledger {
-    /// Empty books for a cluster where roles are limited, and offers stand so long.
+    /// An empty ledger for a cluster with these role limits and this offer timeout.
     pub(crate) fn new(limits: BTreeMap<String, u64>, offer_timeout: Duration) -> Self {
         Self {
             limits,
-            // By a master's clock, which is up to one per cent off.
+            // The timeout runs on a master's clock, which drifts by up to one per cent.
             offer_timeout: offer_timeout.mul_f64(0.98),
             ..Self::default()
         }
     }
 
-    /// The master took in a fact.
+    /// Records an input that the master received.
     pub(crate) fn on_heard(&mut self, heard: Heard) {
         match heard {
             Heard::Answer { stream, offers } => {
@@ -182,10 +184,10 @@ impl Ledger {
         }
     }
 
-    /// The master says something to a framework.
+    /// Records an event that the master sends to a framework.
     ///
     /// # Errors
-    /// When an offer exceeds what is left on its agent, or others should have it by now.
+    /// Fails if an offer exceeds what is left on its agent, or repeats an expired offer too soon.
     pub(crate) fn on_event(
         &mut self,
         now: Timestamp,
@@ -208,7 +210,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// An offer is taken back: was its time over?
+    /// Records whether a rescinded offer had timed out.
     fn note_silence(&mut self, now: Timestamp, offer: &str) {
         let mut accounts = self.accounts.iter();
         let found = accounts.find_map(|(agent, a)| Some((agent, a.offers.get(offer)?)));
@@ -288,9 +290,10 @@ impl Ledger {
         }
     }
 
-    /// No offer takes a role beyond its limit. More may be in use: it was before there was a
-    /// limit, or came back with an agent. What is on agents that are away counts for nothing here,
-    /// although it may for the master.
+    /// Checks that no offer takes a role beyond its limit.
+    ///
+    /// Usage alone may exceed the limit, if it predates the limit or returned with an agent.
+    /// Resources on disconnected agents are not counted here, although the master may count them.
     fn check_limit(&self, role: &str, offer: &str) -> Result<(), BrokenInvariant> {
         let Some(limit) = self.limits.get(role) else {
             return Ok(());
@@ -314,10 +317,10 @@ impl Ledger {
         Ok(())
     }
 
-    /// The master says something to an agent.
+    /// Records a message that the master sends to an agent.
     ///
     /// # Errors
-    /// When it makes other amounts of what the agent has.
+    /// Fails if the message changes the agent's total amounts.
     pub(crate) fn on_order(
         &mut self,
         stream: u64,
@@ -384,7 +387,7 @@ impl Ledger {
             .collect();
     }
 
-    /// A framework's stream is over: its offers are void.
+    /// Drops a framework's offers when its stream closes.
     pub(crate) fn on_framework_gone(&mut self, stream: u64) {
         if let Some(framework) = self.frameworks.remove(&stream)
             && !self.frameworks.values().any(|f| *f == framework)
@@ -393,7 +396,7 @@ impl Ledger {
         }
     }
 
-    /// An agent's stream is over: its offers are void, its tasks stay.
+    /// Drops an agent's offers when its stream closes. Its tasks remain.
     pub(crate) fn on_agent_gone(&mut self, stream: u64) {
         self.registering.remove(&stream);
         if let Some(agent) = self.agents.remove(&stream)
@@ -404,20 +407,20 @@ impl Ledger {
         }
     }
 
-    /// The allocator's books must be these books: per agent, what is free there and what is held
-    /// there make up the total, and what is held is what was offered and launched.
+    /// Checks that the allocator agrees with the ledger: on each agent, free plus held equals the
+    /// total, and held equals offered plus launched.
     ///
     /// # Errors
-    /// With both sides in numbers.
+    /// Fails with the amounts on both sides.
     pub(crate) fn compare(&self, allocator: &dyn Allocator) -> Result<(), BrokenInvariant> {
         let mut accounts = self.accounts.iter();
         accounts.try_for_each(|(agent, account)| account.compare(agent, allocator))
     }
 
-    /// The same for these agents alone.
+    /// Compares the ledger with the allocator for these agents only.
     ///
     /// # Errors
-    /// With both sides in numbers.
+    /// Fails with the amounts on both sides.
     pub(crate) fn compare_some(
         &self,
         agents: &BTreeSet<AgentId>,
@@ -429,7 +432,7 @@ impl Ledger {
         accounts.try_for_each(|(agent, account)| account.compare(agent, allocator))
     }
 
-    /// Agents whose accounts changed since this was asked.
+    /// Takes the agents whose accounts changed since the last call.
     pub(crate) fn take_touched(&mut self) -> BTreeSet<AgentId> {
         std::mem::take(&mut self.touched)
     }
@@ -469,7 +472,7 @@ impl Account {
             held.add(&grant.resources.unshared());
         }
         if free.is_empty() && held.is_empty() {
-            // Given up as unreachable: the allocator does not know it.
+            // The agent was removed as unreachable, so the allocator does not know it.
             return Ok(());
         }
         if free.plus(&held) != self.total {
@@ -489,7 +492,7 @@ impl Account {
         Ok(())
     }
 
-    /// What is neither offered nor in use.
+    /// The resources that are neither offered nor in use.
     fn left(&self) -> Result<Resources, BrokenInvariant> {
         let mut left = self.total.clone();
         let offered = self.offers.values().map(|o| &o.resources);
@@ -501,7 +504,7 @@ impl Account {
                     self.total
                 ));
             }
-            // Everybody may hold a copy of a shared volume.
+            // Any number of offers and tasks may hold a copy of a shared volume.
             left.subtract(&resources.unshared());
         }
         Ok(left)
@@ -517,7 +520,7 @@ impl Used {
     }
 }
 
-/// For which role resources were handed out.
+/// The role to which the resources were allocated.
 fn role_of(resources: &[mesos::Resource]) -> String {
     let mut roles = resources.iter().filter_map(|resource| {
         let info = resource.allocation_info.as_ref()?;

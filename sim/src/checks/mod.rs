@@ -1,7 +1,8 @@
-//! Whether all is as it should be, by books kept apart from the system's own.
+//! Invariant checks, based on state that is tracked independently of the system's own.
 //!
-//! - `ledger`: resources. `tasks`: what became of each. `registry`: what masters promised.
-//! - `allocator`: the allocation module under observation.
+//! - `ledger`: resources. `tasks`: the history of each task. `registry`: the writes that masters
+//!   acknowledged.
+//! - `allocator`: an instrumented wrapper of the allocation module.
 
 pub(super) mod allocator;
 pub(super) mod ledger;

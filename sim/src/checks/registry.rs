@@ -1,8 +1,7 @@
-//! What the masters promised together, kept apart from all of them.
+//! Tracks the registry writes that the masters acknowledged, independently of all masters.
 //!
-//! Every proposal of the leadership that is, and how many of them were acknowledged, is enough to
-//! say exactly which registries the next leadership may begin with: the promised one, and what was
-//! proposed after it up to some point, and nothing else.
+//! The current leader's proposals and the number acknowledged determine exactly which registries
+//! the next leader may start with: the acknowledged one, plus any prefix of the later proposals.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -12,42 +11,42 @@ use allotment_types::{FrameworkId, Timestamp};
 
 use crate::error::{BrokenInvariant, broken};
 
-/// Who leads in which term, and what was acknowledged.
+/// The leader of each term, and the acknowledged registry.
 #[derive(Debug, Default)]
 pub(crate) struct RegistryChecks {
-    /// Who led in each term, by places.
+    /// The index of the master that led each term.
     leaders: BTreeMap<u64, usize>,
     /// The term of the latest leadership.
     term: u64,
-    /// All that was acknowledged.
+    /// The registry with all acknowledged writes applied.
     promised: Registry,
-    /// Proposed in the latest leadership and not acknowledged, oldest first.
+    /// The latest leader's unacknowledged proposals, oldest first.
     proposed: VecDeque<Vec<Record>>,
-    /// Proposals of the latest leadership that were acknowledged.
+    /// The number of the latest leader's proposals that were acknowledged.
     acknowledged: u64,
-    /// When the latest was.
+    /// The time of the latest acknowledgement.
     acknowledged_at: Timestamp,
-    /// Frameworks that were told that they are subscribed.
+    /// The frameworks whose subscription was acknowledged.
     subscribed: BTreeSet<FrameworkId>,
 }
 
-/// How long a copy may lack what was acknowledged: a follower learns with the next heartbeat what
-/// is committed.
+/// How long a replica may lag behind the acknowledged writes. A follower learns of a commit with
+/// the next heartbeat.
 const LAG_MAX: Duration = Duration::from_secs(5);
 
 impl RegistryChecks {
-    /// Reigns so far.
+    /// The number of leaderships so far.
     pub(crate) fn n_leaderships(&self) -> usize {
         self.leaders.len()
     }
 
-    /// All that was acknowledged.
+    /// The registry with all acknowledged writes applied.
     pub(crate) fn promised(&self) -> &Registry {
         &self.promised
     }
 
-    /// A master told a framework that it is subscribed: each later one knows it, or that it was
-    /// removed, and how long it may stay away.
+    /// Records an acknowledged subscription. Every later leader must know the framework and its
+    /// failover timeout, or that it was removed.
     pub(crate) fn on_subscribed(&mut self, framework: FrameworkId) {
         self.subscribed.insert(framework);
     }
@@ -104,14 +103,15 @@ impl RegistryChecks {
         Ok(())
     }
 
-    /// The leader of a term proposes records.
+    /// Records a proposal by the leader of `term`.
     pub(crate) fn on_proposed(&mut self, term: u64, records: &[Record]) {
         if term == self.term {
             self.proposed.push_back(records.to_vec());
         }
     }
 
-    /// The leader of a term may tell what it proposed up to `sequence`.
+    /// Records that the proposals of `term` up to `sequence` are committed, and may be
+    /// acknowledged.
     pub(crate) fn on_committed(&mut self, now: Timestamp, term: u64, sequence: u64) {
         if term != self.term {
             return;
@@ -127,11 +127,11 @@ impl RegistryChecks {
         }
     }
 
-    /// After everything settled: this master's copy is the promised registry, unless that has
-    /// only just changed.
+    /// After the cluster has settled, checks that this master's replica equals the acknowledged
+    /// registry, unless that changed very recently.
     ///
     /// # Errors
-    /// When it is another.
+    /// Fails if they differ.
     pub(crate) fn check_copy(
         &self,
         now: Timestamp,
@@ -148,7 +148,7 @@ impl RegistryChecks {
     }
 }
 
-/// Where two registries differ, in a few words.
+/// Briefly describes a difference between two registries.
 fn difference(promised: &Registry, found: &Registry) -> String {
     fn of<K: Ord + std::fmt::Debug, V: PartialEq>(
         what: &str,

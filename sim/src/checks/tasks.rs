@@ -1,4 +1,4 @@
-//! What happens to tasks, seen at both ends: their machines and their frameworks.
+//! Checks the history of each task, as seen by both its machine and its framework.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,24 +14,24 @@ use crate::error::{BrokenInvariant, broken};
 
 #[derive(Debug, Default)]
 struct Story {
-    /// Which framework accepted it, by its place in the scenario.
+    /// The index in the scenario of the framework that launched the task.
     launched_by: Option<usize>,
     started: bool,
     /// The updates that its machine emitted, in order.
     emitted: Vec<Bytes>,
-    /// Those of them that were lost with their machine's power and need not be heard.
+    /// The emitted updates that were lost in a power failure and need not be delivered.
     withdrawn: BTreeSet<Bytes>,
-    /// The latest of those that the framework heard.
+    /// The index of the latest emitted update that the framework received.
     heard: Option<usize>,
     /// The latest state that the framework knows.
     state: Option<TaskState>,
     /// The machine that it was sent to.
     machine: Option<usize>,
-    /// Its machine lost what it knew of it: nobody may be able to say how it ended, and what was
-    /// acknowledged may be said again.
+    /// Whether the machine lost its records of the task. Its final state may then be unknown, and
+    /// acknowledged updates may be repeated.
     lost: bool,
-    /// The master that leads lost sight of it and said so: it owes the rest of the story. One that
-    /// only answers that the agent is out of reach never knew the task.
+    /// Whether the current leader reported the task as unreachable, and so must report its later
+    /// states. A leader that only answers that the agent is unreachable never knew the task.
     owed: bool,
 }
 
@@ -39,7 +39,7 @@ struct Story {
 #[derive(Debug, Default)]
 pub(crate) struct TaskChecks {
     stories: BTreeMap<TaskId, Story>,
-    /// What runs on each machine.
+    /// The tasks running on each machine.
     running: BTreeMap<usize, BTreeMap<Key, Resources>>,
     pub(crate) started: u64,
     pub(crate) ended: u64,
@@ -55,7 +55,7 @@ impl TaskChecks {
     ) -> Result<(), BrokenInvariant> {
         let story = self.stories.entry(task.clone()).or_default();
         story.machine = machine;
-        // Installed anew since it was offered: the launch reaches nobody.
+        // The machine was reimaged since the offer, so the launch is never delivered.
         story.lost |= machine.is_none();
         match story.launched_by.replace(framework) {
             None => Ok(()),
@@ -98,28 +98,29 @@ impl TaskChecks {
         Ok(())
     }
 
-    /// A container is gone.
+    /// Records that a container ended.
     pub(crate) fn on_ended(&mut self, machine: usize, key: &Key) {
         if let Some(running) = self.running.get_mut(&machine) {
             running.remove(key);
         }
     }
 
-    /// A machine is installed anew: everything on it is gone.
+    /// Records that a machine was reimaged, which ends everything on it.
     pub(crate) fn on_reimaged(&mut self, machine: usize) {
         self.running.remove(&machine);
         self.on_forgotten(machine);
     }
 
-    /// A machine may have forgotten what it was told last, so nobody may hear how it ended.
+    /// Records that a machine may have lost its latest records, so the final states of its tasks
+    /// may never be reported.
     pub(crate) fn on_forgotten(&mut self, machine: usize) {
         for story in self.stories.values_mut() {
             story.lost |= story.machine == Some(machine);
         }
     }
 
-    /// A master begins that knows nothing of tasks whose agents have yet to come back. Of those
-    /// that are out of reach their frameworks were told, and need not hear of them again.
+    /// Records a new leader, which knows no tasks of agents that have not re-registered. Frameworks
+    /// were already notified of unreachable tasks and are owed no further update.
     pub(crate) fn on_new_master(&mut self) {
         for story in self.stories.values_mut() {
             story.owed = false;
@@ -138,14 +139,14 @@ impl TaskChecks {
         story.emitted.push(uuid);
     }
 
-    /// An update that a machine emitted is lost.
+    /// Records that an emitted update was lost.
     pub(crate) fn on_withdrawn(&mut self, key: &Key, uuid: &Bytes) {
         if let Some(story) = self.stories.get_mut(&key.1) {
             story.withdrawn.insert(uuid.clone());
         }
     }
 
-    /// A framework heard of a task.
+    /// Checks an update that a framework received.
     pub(crate) fn on_heard(
         &mut self,
         framework: usize,
@@ -153,7 +154,7 @@ impl TaskChecks {
     ) -> Result<(), BrokenInvariant> {
         let task = &update.task;
         if update.uuid.is_none() && !self.stories.contains_key(task) {
-            // It died before it sent the launch that it had written down, and asked.
+            // The framework crashed between persisting and sending the launch, and then reconciled.
             return Ok(());
         }
         let story = self
@@ -187,7 +188,7 @@ impl TaskChecks {
                 next += 1;
             }
             if place + 1 < next && story.lost {
-                // The machine forgot that this was acknowledged.
+                // The machine lost the acknowledgement of this update.
                 return Ok(());
             }
             if place > next || place + 1 < next {
@@ -224,7 +225,7 @@ impl TaskChecks {
         }
         let over = story.state.is_some_and(is_terminal);
         if story.lost && over && !update.is_terminal() {
-            // The machine forgot what was acknowledged, and a new master believes it.
+            // The machine lost acknowledged state, and a new master trusts its report.
             return Ok(());
         }
         if update.is_terminal() && !over {
@@ -236,7 +237,7 @@ impl TaskChecks {
         Ok(())
     }
 
-    /// Tasks that started, per framework by its place in the scenario.
+    /// The number of started tasks of each framework, by its index in the scenario.
     pub(crate) fn started_per_framework(&self) -> Vec<u64> {
         let mut counts = Vec::new();
         for story in self.stories.values().filter(|story| story.started) {
@@ -253,7 +254,7 @@ impl TaskChecks {
         counts
     }
 
-    /// Sum of what runs on all machines.
+    /// The total resources of the tasks running on all machines.
     pub(crate) fn in_use(&self) -> Resources {
         let mut sum = Resources::EMPTY;
         for resources in self.running.values().flat_map(BTreeMap::values) {
@@ -270,7 +271,7 @@ impl TaskChecks {
             .unwrap_or_default()
     }
 
-    /// After everything settled: nothing of a framework that ended for good runs.
+    /// After the cluster has settled, checks that no task of a removed framework is running.
     pub(crate) fn check_left_nothing(&self, framework: usize) -> Result<(), BrokenInvariant> {
         for (machine, running) in &self.running {
             let mut tasks = running.keys().map(|(_, task)| task);
@@ -288,8 +289,8 @@ impl TaskChecks {
         Ok(())
     }
 
-    /// After everything settled: every launch of a framework that is `there` ended for it, or
-    /// runs and is known to.
+    /// After the cluster has settled, checks that every launch of a present framework was reported
+    /// as terminal, or is running and was reported as running.
     pub(crate) fn check_settled(
         &self,
         there: impl Fn(usize) -> bool,

@@ -11,7 +11,7 @@ use super::users::Kind::{App, Job};
 /// Two turnovers of the short jobs, or the default preemption delay.
 const PATIENCE: f64 = 95.0;
 
-/// Does the first thing that the text advises, and returns its name.
+/// Follows the first piece of advice in the text, and returns its name.
 fn follow(c: &mut Cluster, text: &str) -> String {
     let phrases = [
         "`allot role ",

@@ -35,7 +35,7 @@ pub(super) struct Run {
     pub(super) agent: usize,
     pub(super) cpus: u64,
     pub(super) start: f64,
-    /// When it ends by itself; infinite for a service.
+    /// When the task ends by itself; infinite for a service.
     pub(super) due: f64,
     pub(super) end: Option<f64>,
     pub(super) preempted_at: Option<f64>,
@@ -118,7 +118,7 @@ impl Cluster {
         agent
     }
 
-    /// The agent vanishes with its tasks. With `unregisters`, it tells the master first.
+    /// Stops an agent and its tasks. With `unregisters`, it notifies the master first.
     pub(super) fn stop_agent(&mut self, agent: usize, unregisters: bool) {
         let (conn, now) = (ConnId((FIRST_AGENT + agent) as u64), self.now());
         if unregisters && self.agents[agent].is_registered() {

@@ -152,7 +152,7 @@ impl Frameworks {
         }
     }
 
-    /// Returns the body of an answer.
+    /// Steps the services core and returns the body of its response.
     pub(super) fn step_services(&mut self, input: services::Input) -> Value {
         let mut body = Value::Null;
         for effect in self.services.step(self.now, input).then {
@@ -196,7 +196,7 @@ impl Frameworks {
         cluster
     }
 
-    /// Returns the body of an answer.
+    /// Steps the Spark core and returns the body of its response.
     pub(super) fn step_spark(&mut self, input: spark::Input) -> Value {
         let mut body = Value::Null;
         for effect in self.spark.step(self.now, input).then {

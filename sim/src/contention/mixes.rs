@@ -101,7 +101,7 @@ fn wait_of_probe(seed: u64, is_declared: bool) -> (f64, f64, f64) {
             },
         )
     };
-    // It is next only where no earlier job has a reservation.
+    // The probe is next in line only if no earlier job has a reservation.
     while (0..c.agents.len()).any(|agent| c.is_reserved(agent)) {
         c.pass(0.7);
     }

@@ -24,17 +24,17 @@ pub(super) enum Kind {
 #[derive(Debug, Clone)]
 pub(super) struct Work {
     pub(super) kind: Kind,
-    /// Begins the names of its tasks, and is the owner of jobs.
+    /// The prefix of the task names, and the owner of jobs.
     pub(super) name: String,
     pub(super) team: Option<&'static str>,
     pub(super) count: u32,
     pub(super) cpus: u64,
-    /// Of jobs and executors.
+    /// The run time of jobs and executors.
     pub(super) seconds: u64,
     pub(super) is_declared: bool,
-    /// Of jobs and apps: an agent that it must not use.
+    /// For jobs and apps, an agent that they must not use.
     pub(super) avoids: Option<usize>,
-    /// Of parallel jobs.
+    /// The number of nodes of a parallel job.
     pub(super) nodes: u32,
     /// Further fields of an app. Jobs use `mem` and `output`.
     pub(super) fields: Value,
@@ -190,7 +190,7 @@ impl Cluster {
         }
     }
 
-    /// What the work's framework answers to `allot why`.
+    /// The response of the work's framework to `allot why`.
     pub(super) fn why(&mut self, work: &Work, job: Option<JobKey>) -> String {
         match work.kind {
             Kind::Job => self
@@ -300,7 +300,7 @@ impl Cluster {
             .collect()
     }
 
-    /// The cores of the running tasks in roles that begin with this text.
+    /// The cores of the running tasks in roles with this prefix.
     pub(super) fn cores_of(&self, role: &str) -> u64 {
         self.live()
             .filter(|run| run.role.starts_with(role))
@@ -317,7 +317,7 @@ impl Cluster {
                 .sum::<u64>()
     }
 
-    /// Whether `count` tasks of this name have started within so many seconds.
+    /// Whether `count` tasks of this name have started within `seconds`.
     pub(super) fn starts_within(&mut self, name: &str, count: usize, seconds: f64) -> bool {
         let end = self.now() + seconds;
         while self.named(name).count() < count && self.now() + 0.25 <= end {

@@ -1,4 +1,4 @@
-//! Line charts as SVG written by hand: axes and lines need no library.
+//! Line charts written directly as SVG: axes and lines need no library.
 
 use std::fmt::Write as _;
 
@@ -9,7 +9,7 @@ const RIGHT: f64 = 20.0;
 pub(crate) const TOP: f64 = 60.0;
 pub(crate) const GAP: f64 = 80.0;
 
-/// One chart: where it lies and what its axes span.
+/// One chart: its position and the ranges of its axes.
 pub(crate) struct Panel {
     pub(crate) y: f64,
     pub(crate) x_max: f64,
@@ -77,14 +77,14 @@ impl Panel {
     }
 }
 
-/// How many decimals tell multiples of `step` apart.
+/// The number of decimals needed to distinguish multiples of `step`.
 fn decimals(step: f64) -> usize {
     let scaled = |n: usize| step * 10.0_f64.powi(i32::try_from(n).unwrap_or(0));
     let is_whole = |n: &usize| (scaled(*n) - scaled(*n).round()).abs() < 1e-6;
     (0..6).find(is_whole).unwrap_or(6)
 }
 
-/// The beginning of a document of this height; it ends with `</svg>`.
+/// The start of an SVG document of this height. The caller closes it with `</svg>`.
 pub(crate) fn open(height: f64) -> String {
     format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" \
@@ -94,12 +94,12 @@ pub(crate) fn open(height: f64) -> String {
     )
 }
 
-/// A sentence at the top.
+/// Draws a heading at the top.
 pub(crate) fn heading(svg: &mut String, text: &str) {
     let _ = writeln!(svg, "<text x=\"{LEFT}\" y=\"22\">{}</text>", escaped(text));
 }
 
-/// What a colour stands for.
+/// Draws a legend entry.
 pub(crate) fn key(svg: &mut String, x: f64, y: f64, colour: &str, name: &str) {
     let _ = writeln!(
         svg,

@@ -1,4 +1,4 @@
-//! What-if questions to a cluster without faults, with `chart` to draw the answers.
+//! What-if experiments on a cluster without faults. `chart` draws the results.
 
 mod chart;
 pub mod fairness;

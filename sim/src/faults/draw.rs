@@ -1,4 +1,4 @@
-//! What goes wrong in a run and when, drawn from its seed.
+//! Derives the faults of a run, and their times, from its seed.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::network::streams::Peer;
 use crate::rng;
 use crate::scenario::Scenario;
 
-/// The faults of a run and when they happen, soonest first.
+/// The faults of a run with their times, earliest first.
 pub(crate) fn draw(seed: u64, scenario: &Scenario) -> Vec<(Timestamp, Fault)> {
     let mut rng = rng::stream(seed, "faults");
     let mut faults: Vec<(Timestamp, Fault)> = (0..scenario.faults)
@@ -21,7 +21,7 @@ pub(crate) fn draw(seed: u64, scenario: &Scenario) -> Vec<(Timestamp, Fault)> {
             (Timestamp::ZERO + at, one(&mut rng, scenario))
         })
         .collect();
-    // Somebody goes for good in most runs, so that failover timers have work.
+    // In most runs a framework leaves permanently, to exercise the failover timers.
     if scenario.faults > 0 && rng.u8(0..4) > 0 {
         let at = rng::between(&mut rng, scenario.busy / 4, scenario.busy);
         faults.push((
@@ -38,7 +38,7 @@ pub(crate) fn draw(seed: u64, scenario: &Scenario) -> Vec<(Timestamp, Fault)> {
     faults
 }
 
-/// In one of three runs a framework subscribes twice and the first is heard after the second.
+/// In one of three runs, a framework subscribes twice and the first call arrives after the second.
 fn late_subscribe(seed: u64, scenario: &Scenario) -> Option<(Timestamp, Fault)> {
     let mut rng = rng::stream(seed, "late subscribe");
     if rng.u8(0..3) > 0 {
@@ -52,8 +52,8 @@ fn late_subscribe(seed: u64, scenario: &Scenario) -> Option<(Timestamp, Fault)> 
     Some((Timestamp::ZERO + at, fault))
 }
 
-/// What goes wrong on few days of a cluster's life. One kind in half of all runs and none in the
-/// others, so that each is met often enough and a new one changes few runs.
+/// Faults that are rare in a real cluster. Half of all runs have one kind and the rest have none,
+/// so that each kind occurs often enough and adding one changes few runs.
 fn rare_day(seed: u64, scenario: &Scenario) -> Vec<(Timestamp, Fault)> {
     let mut rng = rng::stream(seed, "the rare day");
     let kind = rng.u8(0..16);
@@ -73,7 +73,7 @@ fn rare_day(seed: u64, scenario: &Scenario) -> Vec<(Timestamp, Fault)> {
             .collect()
     };
     let mut faults = match kind {
-        // Harm takes a launch between the newer registration and the late one.
+        // This is harmful only if a launch falls between the newer registration and the late one.
         0 => some(12, &|rng| Fault::LateReturn {
             peer: Peer::Agent(rng.usize(0..agents)),
             lasts: seconds(rng, 20, 90),
@@ -82,7 +82,8 @@ fn rare_day(seed: u64, scenario: &Scenario) -> Vec<(Timestamp, Fault)> {
             master: whom(rng, scenario),
             lasts: seconds(rng, 5, 120),
         }),
-        // While tasks are still starting; and with all that has been said of them to be said again.
+        // Restart agents while tasks are still starting, or when large task descriptions must be
+        // sent again.
         2 | 4 => some(8, &|rng| {
             let blow = Blow::Restart(seconds(rng, 0, 5));
             ambush(cluster_setup::WEB, seconds(rng, 1, 20), blow)
@@ -113,8 +114,8 @@ fn rare_day(seed: u64, scenario: &Scenario) -> Vec<(Timestamp, Fault)> {
     faults
 }
 
-/// In one of three runs all processes begin in an older version and are upgraded one after the
-/// other, in the order that operators are told to keep: masters, agents, frameworks.
+/// In one of three runs, all processes start on an older version and are upgraded one by one, in
+/// the documented order: masters, agents, frameworks.
 fn rolling_upgrade(seed: u64, scenario: &Scenario) -> Vec<(Timestamp, Fault)> {
     let mut rng = rng::stream(seed, "upgrade");
     if rng.u8(0..3) > 0 {
@@ -264,7 +265,7 @@ fn whom(rng: &mut Rng, scenario: &Scenario) -> Whom {
     }
 }
 
-/// One way or both are blocked.
+/// Chooses whether one direction or both are blocked.
 fn ways(rng: &mut Rng) -> (bool, bool) {
     match rng.u8(0..4) {
         0 => (true, false),

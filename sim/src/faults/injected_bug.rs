@@ -1,7 +1,7 @@
-//! Bugs injected into the system under test, to see that the checks find them.
+//! Bugs injected into the system under test, to verify that the checks detect them.
 //!
-//! The cores stay as they are; what surrounds them does something wrong, as a careless edge, an
-//! allocation module or a disk might. One is set by tests alone.
+//! The cores are unchanged. Their surroundings misbehave, as a faulty I/O layer, allocation module
+//! or disk might. Only tests enable a bug.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -17,24 +17,24 @@ use bytes::Bytes;
 /// One injected bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum InjectedBug {
-    /// An honest system.
+    /// No bug.
     #[default]
     None,
-    /// The module gives out what a framework gave back twice.
+    /// The module recovers returned resources twice.
     FreedTwice,
-    /// The module does not hear of limits.
+    /// The module is not informed of limits.
     LimitIgnored,
-    /// The module loses what a framework gives back.
+    /// The module never recovers returned resources.
     FreedNever,
     /// The module offers the same resources two times in one round.
     OfferedTwice,
     /// The module offers agents that are not connected.
     InactiveAgentOffered,
-    /// The module forgets that a framework wants offers again.
+    /// The module ignores a framework's revive.
     ReviveForgotten,
-    /// The master takes an offer back and does not say so.
+    /// The master rescinds an offer without notifying the framework.
     RescindForgotten,
-    /// The master acknowledges some terminal updates itself instead of passing them on.
+    /// The master acknowledges some terminal updates itself instead of forwarding them.
     UpdateSwallowed,
     /// Some acknowledgements never reach their agent.
     AcknowledgementLost,
@@ -46,25 +46,25 @@ pub enum InjectedBug {
     LaunchDoubled,
     /// Some offers go to another framework.
     OfferToStranger,
-    /// The master tells what it decided before the write is durable.
+    /// The master sends messages about a decision before its write is durable.
     ToldBeforeWritten,
-    /// What frameworks keep in the store is acknowledged and not written.
+    /// Frameworks' writes to the store are acknowledged but not persisted.
     StoreWriteLost,
-    /// The admission of agents is not written.
+    /// The admission of agents is not persisted.
     AgentWriteLost,
-    /// The registration of frameworks is not written.
+    /// The registration of frameworks is not persisted.
     FrameworkWriteLost,
-    /// A master's disk acknowledges a write before it has it.
+    /// A master's disk acknowledges a write before it is durable.
     AcknowledgedUnwritten,
     /// A master acts whether its lease is valid or not.
     LeaseIgnored,
-    /// A master that was stopped believes that its lease did not go on meanwhile.
+    /// A paused master believes that its lease did not run down during the pause.
     LeaseFrozen,
-    /// A master votes for everybody who asks.
+    /// A master grants every vote request.
     VoteGrantedTwice,
     /// Snapshots lack an agent.
     SnapshotIncomplete,
-    /// A master whose disk is lost begins with an empty one under its old number.
+    /// A master that lost its disk restarts with an empty one under its old member ID.
     DiskEmptied,
     /// The master does not answer reconciliation.
     ReconciliationUnanswered,
@@ -72,58 +72,58 @@ pub enum InjectedBug {
     FrameworkLossUnnoticed,
     /// The master's timers stop, the failover timer among them.
     TimersForgotten,
-    /// The master does not look which SUBSCRIBE of a framework's process came last.
+    /// The master does not check which SUBSCRIBE of a framework's process is the latest.
     LateSubscribeHeard,
-    /// The master does not look which registration of an agent came last.
+    /// The master does not check which registration of an agent is the latest.
     LateRegistrationHeard,
-    /// A master that is asked to let another lead begins a new leadership in the same term.
+    /// A master that is asked to step down starts a new leadership in the same term.
     LedTwice,
-    /// Frameworks do not hear that their tasks became unreachable.
+    /// Frameworks are not notified that their tasks became unreachable.
     AgentLossUntold,
-    /// Agents do not hear that a framework is gone for good.
+    /// Agents are not notified that a framework was removed.
     ShutdownForgotten,
-    /// Agents and frameworks go to any master that leads, whichever cluster it is of.
+    /// Agents and frameworks follow any leading master, regardless of its cluster.
     StrangerFollowed,
-    /// An agent gives a health check that may take for ever no time at all.
+    /// An agent applies a zero timeout to a health check that has no timeout.
     CheckHasNoTime,
-    /// An agent that returns takes the grace periods of its tasks for over.
+    /// A restarted agent treats the grace periods of its tasks as expired.
     GraceForgotten,
-    /// Agents describe their tasks whole when they register, and that takes as much as it may.
+    /// Agents send full task descriptions of the maximum size when they register.
     TasksToldWhole,
-    /// The module offers what a framework left unanswered to it at once.
+    /// The module immediately re-offers resources to a framework that left them unanswered.
     SilenceForgiven,
     /// Frameworks subscribe without a failover timeout.
     FailoverUnasked,
-    /// The batch framework takes a kill from outside for a fault of the job.
+    /// The batch framework treats an external kill as a failure of the job.
     KillBlamed,
-    /// Output is looked for where its agent was when the job ended.
+    /// Output is fetched from the address that the agent had when the job ended.
     AddressKept,
     /// An agent starts some tasks twice.
     StartedTwice,
-    /// An old update of a task comes again after its last one.
+    /// An old update of a task is repeated after its last one.
     OldUpdateAgain,
-    /// An agent that returns keeps one of its tasks to itself.
+    /// A re-registering agent omits one of its tasks.
     TaskHidden,
     /// An agent does not report how some tasks ended.
     EndUnreported,
-    /// An agent that is upgraded begins without what the older version wrote down.
+    /// An upgraded agent starts without the older version's checkpoint.
     UpgradeForgets,
-    /// The services framework acts on what it has not written yet.
+    /// The services framework acts on state that it has not persisted yet.
     ServicesActEarly,
-    /// The batch framework does not write that a job runs.
+    /// The batch framework does not persist that a job runs.
     BatchForgetsJobs,
-    /// The batch framework acts on what it has not written yet.
+    /// The batch framework acts on state that it has not persisted yet.
     BatchActsEarly,
-    /// The batch framework does not keep its id.
+    /// The batch framework does not persist its ID.
     IdForgotten,
-    /// The Spark framework acts on what it has not written yet.
+    /// The Spark framework acts on state that it has not persisted yet.
     SparkActsEarly,
-    /// The Spark framework tells drivers that executors failed which the cluster took away.
+    /// The Spark framework reports executors that the cluster took away to drivers as failed.
     SparkBlamesExecutors,
 }
 
 impl InjectedBug {
-    /// Every bug, the honest system left out.
+    /// Every bug, excluding `None`.
     pub const ALL: [Self; 50] = [
         Self::FreedTwice,
         Self::FreedNever,
@@ -178,7 +178,7 @@ impl InjectedBug {
     ];
 }
 
-/// Whether this one, of those named, is among the unlucky: one of `n`, always the same.
+/// Deterministically selects one in `n` names.
 fn unlucky(name: &[u8], n: u8) -> bool {
     let sum = name
         .iter()
@@ -186,10 +186,11 @@ fn unlucky(name: &[u8], n: u8) -> bool {
     sum.is_multiple_of(n)
 }
 
-/// A description that fills a message. Made when it is needed: the program would carry it along.
+/// A task description of the maximum size. It is built lazily, so that it does not bloat the
+/// binary.
 static AS_LONG_AS_MAY_BE: LazyLock<Bytes> = LazyLock::new(|| vec![0; TASK_LEN_MAX].into());
 
-/// Does the wrong on the master's streams.
+/// Applies an injected bug to the master's streams.
 #[derive(Debug, Default)]
 pub(crate) struct Saboteur {
     bug: InjectedBug,
@@ -208,7 +209,8 @@ impl Saboteur {
         }
     }
 
-    /// What becomes of an effect. `stranger` is another connection of the same kind.
+    /// Transforms an effect according to the bug. `stranger` finds another connection of the same
+    /// kind.
     pub(crate) fn effects(
         &mut self,
         effect: Effect,
@@ -305,7 +307,7 @@ impl Saboteur {
         vec![Effect::ToAgent { conn, message }]
     }
 
-    /// The acknowledgement that the master makes up instead of passing an update on.
+    /// The acknowledgement that the master fabricates instead of forwarding an update.
     pub(crate) fn swallows(&self, input: &Input) -> Option<Effect> {
         let Input::AgentMessage { conn, message } = input else {
             return None;
@@ -331,7 +333,7 @@ impl Saboteur {
         })
     }
 
-    /// Whether the master's edge keeps a fact to itself.
+    /// Whether the master's I/O layer drops this input.
     pub(crate) fn ignores(&self, input: &Input) -> bool {
         match self.bug {
             InjectedBug::FrameworkLossUnnoticed => matches!(input, Input::FrameworkClosed { .. }),
@@ -339,7 +341,7 @@ impl Saboteur {
         }
     }
 
-    /// What a framework says, as the master takes it.
+    /// Alters a framework's call before the master receives it.
     pub(crate) fn hears_call(&self, call: &mut scheduler::Call) {
         if self.bug == InjectedBug::LateSubscribeHeard
             && let Some(subscribe) = &mut call.subscribe
@@ -353,7 +355,7 @@ impl Saboteur {
         }
     }
 
-    /// What an agent says, as the master takes it.
+    /// Alters an agent's message before the master receives it.
     pub(crate) fn hears_agent(&self, message: &mut allot::AgentMessage) {
         if self.bug == InjectedBug::LateRegistrationHeard
             && let Some(agent_message::Message::Register(register)) = &mut message.message
@@ -372,7 +374,7 @@ impl Saboteur {
         }
     }
 
-    /// Whether an agent says this, which may lose something on its way.
+    /// Whether an agent sends this message, which may also be altered.
     pub(crate) fn says(&self, message: &mut allot::AgentMessage) -> bool {
         match (self.bug, &mut message.message) {
             (InjectedBug::TaskHidden, Some(agent_message::Message::Register(register))) => {
@@ -394,7 +396,7 @@ impl Saboteur {
         }
     }
 
-    /// What becomes of a message between masters.
+    /// Alters a message between masters.
     pub(crate) fn votes(&self, message: &mut allot::RaftMessage) {
         if self.bug == InjectedBug::VoteGrantedTwice && message.kind == VOTE {
             message.reject = None;

@@ -1,6 +1,7 @@
-//! What can go wrong, as values: printed in words, dropped by shrinking. `draw` takes them from a run's seed, `plan`
-//! holds all that a run is made of and `shrink` makes that smaller. `injected_bug`: wrongs that the
-//! checks must find.
+//! Faults as values that can be printed, and dropped by shrinking.
+//!
+//! `draw` derives them from a run's seed, `plan` holds all inputs of a run, and `shrink` minimizes
+//! a plan. `injected_bug` holds the deliberate bugs that the checks must detect.
 
 mod draw;
 pub(super) mod injected_bug;
@@ -13,26 +14,27 @@ use std::time::Duration;
 use super::actors::task_kinds::Make;
 use super::network::streams::{Peer, Way};
 
-/// Where in a step a process dies.
+/// The point in a step at which a process crashes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CrashPoint {
     /// Between two steps.
     Idle,
-    /// In the next step that writes, before the write is durable: the records are lost, and
-    /// nobody has heard of them.
+    /// In the next step that writes, before the write is durable. The records are lost and no
+    /// message about them is sent.
     BeforeSync,
-    /// In the next step that writes, when the write is durable and nobody has heard of it.
+    /// In the next step that writes, after the write is durable but before any message about it is
+    /// sent.
     AfterSync,
-    /// In the next step with more effects than this, after so many of them.
+    /// After this many effects of the next step that has more.
     AfterEffects(u8),
 }
 
-/// Which master it happens to.
+/// The master that a fault targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Whom {
-    /// The one that leads then.
+    /// The leader at the time of the fault.
     Leader,
-    /// The one at this place.
+    /// The master with this index.
     Place(usize),
 }
 
@@ -45,10 +47,10 @@ impl fmt::Display for Whom {
     }
 }
 
-/// A process that can be exchanged for one of another version.
+/// A process that can be replaced by one of another version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Node {
-    /// By its place.
+    /// A master, by its index.
     Master(usize),
     /// An agent or a framework.
     Peer(Peer),
@@ -63,19 +65,19 @@ impl fmt::Display for Node {
     }
 }
 
-/// What happens to a machine at work.
+/// A disruption of a machine that is running tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Blow {
-    /// Its agent ends and is back after a while.
+    /// Its agent stops and restarts after the given time.
     Restart(Duration),
-    /// The same, and the agent serves at another port.
+    /// Its agent stops and restarts on another port.
     Move(Duration),
-    /// An operator drains it for a while.
+    /// An operator drains it for the given time.
     Drain(Duration),
 }
 
 impl Blow {
-    /// The fault that this is on a machine.
+    /// The fault that applies this disruption to `machine`.
     pub(crate) fn on(self, machine: usize) -> Fault {
         match self {
             Self::Restart(down) => Fault::AgentCrash {
@@ -99,37 +101,37 @@ impl fmt::Display for Blow {
     }
 }
 
-/// One thing that goes wrong.
+/// One injected fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// A stream breaks with what is in flight; each end notices within two seconds.
+    /// A stream breaks and loses the messages in flight. Each end notices within two seconds.
     CutStream(Peer),
-    /// One or both ways between the masters and a peer are blocked for a while. Nobody is told:
-    /// what is under way is held and goes on when the partition heals.
+    /// One or both directions between the masters and a peer are blocked for a while. Neither end
+    /// is notified: messages in flight are held and delivered when the partition heals.
     Partition {
         peer: Peer,
-        /// From this master alone.
+        /// If set, only this master is partitioned from the peer.
         from: Option<Whom>,
         to_master: bool,
         from_master: bool,
         lasts: Duration,
     },
-    /// The peer's end of a stream breaks and it comes back over another, while what it said over
-    /// the old one reaches the master only later.
+    /// The peer's end of a stream breaks and the peer reconnects, while its messages on the old
+    /// stream reach the master late.
     HalfOpen { peer: Peer, lasts: Duration },
-    /// A peer's stream breaks, and the SUBSCRIBE or registration that follows is late by so much:
-    /// the one after it comes first.
+    /// A peer's stream breaks, and its next SUBSCRIBE or registration is delayed so that the
+    /// following one arrives first.
     LateReturn { peer: Peer, lasts: Duration },
-    /// The network is there and gone and there, again and again.
+    /// The peer's network repeatedly goes down and up.
     Flapping(Peer),
     /// Every message takes many times as long, for a while.
     SlowNetwork(Duration),
-    /// For a while some messages that the protocol repeats are lost, and some come twice.
+    /// For a while, some messages that the protocol retries are lost and some are duplicated.
     Lossy(Duration),
-    /// A peer reads nothing for a while; the master gives it up when too much waits for it.
+    /// A peer reads nothing for a while. The master disconnects it if too many messages queue up.
     SlowReader { peer: Peer, lasts: Duration },
-    /// A master dies, what it was writing is lost or torn, and another process begins after a
-    /// while with what was durable, by a wall clock that may have jumped meanwhile.
+    /// A master crashes, losing or tearing its write in progress. It later restarts from its
+    /// durable state, with a wall clock that may have jumped.
     MasterCrash {
         master: Whom,
         at: CrashPoint,
@@ -138,29 +140,30 @@ pub(crate) enum Fault {
     },
     /// All masters lose power.
     MastersCrash { down: Duration, clock_jumps: i32 },
-    /// A master is stopped for a while (SIGSTOP), and believes that no time has passed.
+    /// A master is paused for a while (SIGSTOP), and believes that no time has passed.
     MasterPause { master: Whom, lasts: Duration },
-    /// A master hears or is heard by no other, or neither, and maybe by nobody else.
+    /// A master cannot receive from the other masters, send to them, or both. Peers may be affected
+    /// too.
     MasterCut {
         master: Whom,
         hears: bool,
         is_heard: bool,
-        /// Agents and frameworks too.
+        /// Whether agents and frameworks are also cut off.
         peers: bool,
         lasts: Duration,
     },
-    /// A master's disk is exchanged, with the process running or with the disk gone at once; an
-    /// operator removes the member and another joins in its place.
+    /// A master's disk is replaced, either while the process runs or after a sudden loss. An
+    /// operator removes the member, and a new one joins in its place.
     MasterReplaced { master: Whom, running: bool },
-    /// An operator asks the leading master to let another lead.
+    /// An operator asks the leading master to step down.
     Resign,
-    /// A master's disk takes long for every write, for a while.
+    /// Every write to a master's disk is slow for a while.
     SlowDisk { master: Whom, lasts: Duration },
-    /// A master's disk is full for a while: every write fails and ends the master.
+    /// A master's disk is full for a while: every write fails and terminates the master.
     FullDisk { master: Whom, lasts: Duration },
-    /// A framework's process dies and another begins.
+    /// A framework's process crashes and restarts.
     FrameworkCrash { framework: usize, at: CrashPoint },
-    /// A framework's process ends for good.
+    /// A framework's process exits permanently.
     FrameworkLeaves(usize),
     /// An operator removes a framework.
     OperatorRemoves(usize),
@@ -172,38 +175,38 @@ pub(crate) enum Fault {
         cpus: u64,
         lasts: Duration,
     },
-    /// An operator changes how much the role of a framework counts.
+    /// An operator changes the weight of a framework's role.
     OperatorWeighs { framework: usize, weight: u8 },
     /// An operator drains a machine for a while.
     OperatorDrains { machine: usize, lasts: Duration },
-    /// An agent's process dies, its containers go on, and it is back after a while. With `torn`,
-    /// it dies between its next write and what follows from that.
+    /// An agent's process crashes and later restarts, while its containers keep running. With
+    /// `torn`, it crashes between its next write and that write's effects.
     AgentCrash {
         machine: usize,
         down: Duration,
         torn: bool,
     },
-    /// A machine loses power, with its containers and what was not forced to its disk.
+    /// A machine loses power, and with it its containers and unsynced writes.
     PowerLoss { machine: usize, down: Duration },
-    /// An agent comes back at another port, after a while.
+    /// An agent stops and later restarts on another port.
     AgentMoves { machine: usize, down: Duration },
-    /// From now on the tasks of a framework are like this.
+    /// Sets the profile of a framework's future tasks.
     Makes { framework: usize, make: Make },
-    /// This happens to the machine on which the next task of a framework starts, so much later.
+    /// Disrupts the machine on which the framework's next task starts, `after` that start.
     Ambush {
         framework: usize,
         after: Duration,
         blow: Blow,
     },
-    /// A framework forgets the offers that it gets for a while.
+    /// A framework ignores the offers that it receives for a while.
     ForgetsOffers { framework: usize, lasts: Duration },
-    /// A master's disk is lost, and it is started as on its first day: it begins a cluster of its
-    /// own. After a while an operator puts that right.
+    /// A master loses its disk and is bootstrapped again, so it starts a separate cluster. An
+    /// operator later repairs this.
     OtherCluster { master: Whom, lasts: Duration },
-    /// A machine is installed anew under its old name: its tasks and its id are gone, and its
-    /// size is another.
+    /// A machine is reimaged under its old name. It loses its tasks and its ID, and its size
+    /// changes.
     Reimage { machine: usize, cpus: u64 },
-    /// A process that was of an older version until now gives way to one of the present version.
+    /// A process that ran an older version is replaced by one of the current version.
     Upgrade(Node),
 }
 
@@ -381,7 +384,7 @@ fn jump(f: &mut fmt::Formatter<'_>, seconds: i32) -> fmt::Result {
 }
 
 impl Fault {
-    /// The ways that a partition blocks.
+    /// The directions that a partition blocks.
     pub(crate) fn ways(to_master: bool, from_master: bool) -> impl Iterator<Item = Way> {
         let up = to_master.then_some(Way::ToMaster);
         up.into_iter().chain(from_master.then_some(Way::FromMaster))

@@ -1,4 +1,4 @@
-//! What a run is made of, as data that can be made smaller.
+//! The inputs of a run, as data that can be shrunk.
 
 use std::fmt;
 
@@ -13,18 +13,18 @@ use crate::scenario::Scenario;
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Plan {
     pub(crate) agents: usize,
-    /// Which frameworks come at all.
+    /// Which frameworks are present.
     pub(crate) frameworks: [bool; cluster_setup::FRAMEWORKS],
     /// Jobs of the elastic batch framework, and clusters of the batch framework.
     pub(crate) jobs: usize,
-    /// Changes of mind of the services' users.
+    /// The number of changes that the users of services make.
     pub(crate) scalings: usize,
-    /// Soonest first.
+    /// The faults, earliest first.
     pub(crate) faults: Vec<(Timestamp, Fault)>,
 }
 
 impl Plan {
-    /// Everything that the scenario has, with the faults that the seed draws.
+    /// The scenario's full plan, with the faults derived from the seed.
     pub(crate) fn drawn(seed: u64, scenario: &Scenario) -> Self {
         Self {
             agents: scenario.agents,

@@ -1,5 +1,5 @@
-//! A failing run made small: fewer faults, frameworks, machines and jobs, as long as it still
-//! breaks the same invariant; and the seed run twice, to be sure that it is one run.
+//! Shrinks a failing run to fewer faults, frameworks, machines and jobs while it still violates the
+//! same invariant. Also replays a seed to verify that it is deterministic.
 
 use super::plan::Plan;
 use crate::report::{Report, Violation};
@@ -7,9 +7,10 @@ use crate::run::{play, run_seed};
 use crate::scenario::Scenario;
 use crate::trace::TraceDepth;
 
-/// More runs than this are not worth the wait.
+/// The maximum number of runs spent on shrinking. More are not worth the wait.
 const RUNS_MAX: u32 = 80;
-/// How many lines about the subject of a violation are shown, and how many before it broke.
+/// How many trace lines about the subject of a violation are shown, and how many immediately before
+/// it.
 const SUBJECT_LINES: usize = 30;
 const LAST_LINES: usize = 12;
 
@@ -22,11 +23,11 @@ const LAST_LINES: usize = 12;
 pub struct Divergence {
     /// The root seed.
     pub seed: u64,
-    /// The first line that differs, from 1.
+    /// The number of the first line that differs, starting at 1.
     pub line: usize,
-    /// As it was the first time.
+    /// That line in the first run.
     pub first: String,
-    /// As it was the second time.
+    /// That line in the second run.
     pub second: String,
 }
 
@@ -59,8 +60,8 @@ pub fn replay(seed: u64, scenario: &Scenario) -> Result<Report, Divergence> {
     })
 }
 
-/// The violation of this seed with everything left out that it does not need, and the lines of
-/// its trace that are about it. `None` when the seed is clean.
+/// The seed's violation after shrinking, with the relevant lines of its trace. Returns `None` if
+/// the seed is clean.
 pub fn shrink(seed: u64, scenario: &Scenario) -> Option<Violation> {
     let mut search = Search {
         seed,
@@ -72,7 +73,7 @@ pub fn shrink(seed: u64, scenario: &Scenario) -> Option<Violation> {
     let first = play(seed, scenario, &plan).violation?;
     search.kind = kind(&first.invariant).to_owned();
     let mut plan = plan;
-    // What had not happened yet did not matter.
+    // Faults after the violation cannot have caused it.
     plan.faults.retain(|(at, _)| *at <= first.at);
     plan = search.without_faults(plan);
     plan = search.without_frameworks(plan);
@@ -93,7 +94,7 @@ pub fn shrink(seed: u64, scenario: &Scenario) -> Option<Violation> {
     })
 }
 
-/// Which invariant it is, without the numbers.
+/// The name of the invariant, without the values.
 fn kind(invariant: &str) -> &str {
     invariant.split(':').next().unwrap_or(invariant)
 }
@@ -106,7 +107,7 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Whether the smaller plan breaks the same invariant.
+    /// Whether the smaller plan violates the same invariant.
     fn still_fails(&mut self, plan: &Plan) -> bool {
         if self.runs >= RUNS_MAX {
             return false;
@@ -149,7 +150,7 @@ impl Search<'_> {
         plan
     }
 
-    /// Halves a number as long as that works, then takes one away at a time.
+    /// Halves a number while the run still fails, then decrements it.
     fn with_fewer(&mut self, mut plan: Plan, of: impl Fn(&mut Plan) -> &mut usize) -> Plan {
         for halve in [true, false] {
             loop {
@@ -174,7 +175,7 @@ impl Search<'_> {
     }
 }
 
-/// The lines about what the invariant names, and the last ones before it broke.
+/// The trace lines that mention the violation's subjects, and the last lines before it.
 fn about(invariant: &str, trace: &str) -> Vec<String> {
     let subjects: Vec<&str> = invariant
         .split(|c: char| !(c.is_ascii_alphanumeric() || "-._".contains(c)))

@@ -1,16 +1,16 @@
-//! Which messages the protocol lets be lost or come twice.
+//! Which messages the protocol allows to be lost or duplicated.
 //!
-//! A stream loses nothing but its end. Yet updates are repeated until they are acknowledged, and
-//! an offer that nobody answers ends by itself; those promises are put to the test by losing such
-//! messages from the middle of a stream too. In the same way everything that may be said again
-//! after a reconnection is sometimes said twice.
+//! A real stream loses only its tail. However, updates are retried until they are acknowledged, and
+//! an unanswered offer expires by itself; the simulator tests those guarantees by also dropping
+//! such messages in mid-stream. Likewise, any message that may be repeated after a reconnection is
+//! sometimes duplicated.
 
 use allotment_proto::allot::{agent_message, master_message};
 use allotment_proto::scheduler;
 
 use super::streams::{Down, Up};
 
-/// What may happen to a message.
+/// The faults allowed for a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct May {
     pub(crate) be_lost: bool,
@@ -55,7 +55,7 @@ pub(crate) fn of_down(down: &Down) -> May {
         Down::Closed { .. } => NOTHING,
         Down::Event(event) => {
             if let Some(update) = &event.update {
-                // What the master says of its own accord it says once.
+                // Updates that the master generates itself are sent only once.
                 return if update.status.uuid.is_some() {
                     BOTH
                 } else {

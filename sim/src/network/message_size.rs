@@ -1,11 +1,11 @@
-//! How much fits into a message: whoever gets a longer one breaks the stream, as gRPC does.
+//! Message size limits. The receiver of a larger message breaks the stream, as gRPC does.
 
 use allotment_proto::{CALL_LEN_MAX, MESSAGE_LEN_MAX};
 use prost::Message;
 
 use super::streams::{Down, Up};
 
-/// Whether a master takes it.
+/// Whether the message is within a master's size limit.
 pub(crate) fn fits_up(up: &Up) -> bool {
     let len = match up {
         Up::Opened | Up::Closed => 0,
@@ -15,7 +15,7 @@ pub(crate) fn fits_up(up: &Up) -> bool {
     len <= CALL_LEN_MAX
 }
 
-/// Whether an agent or a framework takes it.
+/// Whether the message is within the size limit of an agent or a framework.
 pub(crate) fn fits_down(down: &Down) -> bool {
     let len = match down {
         Down::Closed { .. } => 0,

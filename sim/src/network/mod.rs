@@ -1,7 +1,8 @@
-//! What lies between masters and their peers.
+//! The network between masters and their peers.
 //!
-//! - `streams`: ordered, delayed, cut. `message_faults`: which messages may be lost or doubled.
-//! - `message_size`: how long one may be. `older_version`: what an earlier version says.
+//! - `streams`: ordered streams that can be delayed or cut. `message_faults`: which messages may be
+//!   lost or duplicated.
+//! - `message_size`: message size limits. `older_version`: the wire format of an earlier version.
 
 pub(super) mod message_faults;
 pub(super) mod message_size;

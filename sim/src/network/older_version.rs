@@ -1,18 +1,17 @@
-//! What an older version of Allotment has to say, and understands.
+//! Emulates what an older version of Allotment sends and understands.
 //!
-//! That version is the first one with replicated masters: `proto/` as it stood before executors
-//! that tasks share, operations on resources, inverse offers and constraints. Fields that it does
-//! not know it neither sends nor reads, as any protobuf decoder does; of a message that is nothing
-//! but such a field nothing is left. What it *decides* is the present version's: cores of back
-//! then cannot be had. So this shows that everything which was added since may be absent, on
-//! either end and at any time, and no more.
+//! That version is the first with replicated masters: `proto/` as it was before shared executors,
+//! operations on resources, inverse offers and constraints. It neither sends nor reads unknown
+//! fields, like any protobuf decoder, and a message that consists only of such a field is dropped.
+//! Its *decisions* are those of the current version, because the old cores are unavailable. So this
+//! shows only that everything added since may be absent, on either end and at any time.
 
 use allotment_proto::allot::{AgentMessage, MasterMessage, agent_message, master_message};
 use allotment_proto::scheduler::{Call, Event, call};
 
 use super::streams::{Down, Up};
 
-/// What an older version says, or hears, of this; `None`: nothing.
+/// The message as an older version sends or receives it, or `None` if it is dropped.
 pub(crate) fn older_up(mut up: Up) -> Option<Up> {
     let known = match &mut up {
         Up::Opened | Up::Closed => true,
@@ -22,7 +21,7 @@ pub(crate) fn older_up(mut up: Up) -> Option<Up> {
     known.then_some(up)
 }
 
-/// What an older version says, or hears, of this; `None`: nothing.
+/// The message as an older version sends or receives it, or `None` if it is dropped.
 pub(crate) fn older_down(mut down: Down) -> Option<Down> {
     let known = match &mut down {
         Down::Closed { .. } => true,

@@ -1,9 +1,8 @@
-//! Streams between masters and their peers: ordered, delayed, held up and cut when a fault says
-//! so.
+//! Streams between masters and their peers: ordered and delayed, and stalled or cut by faults.
 //!
-//! A stream is as TCP gives it: what arrives is a prefix of what was sent, in order, once. A
-//! partition holds what is under way until it heals, as retransmission does; what is under way
-//! when a stream is cut is lost.
+//! A stream behaves like TCP: the receiver gets a prefix of what was sent, in order and once. A
+//! partition holds messages in flight until it heals, as retransmission does. Messages in flight
+//! when a stream is cut are lost.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -15,12 +14,12 @@ use fastrand::Rng;
 
 use crate::rng;
 
-/// Who is at the other end of a stream to the master.
+/// The other end of a stream to the master.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Peer {
-    /// By its place in the scenario.
+    /// An agent, by its index in the scenario.
     Agent(usize),
-    /// By its place in the scenario.
+    /// A framework, by its index in the scenario.
     Framework(usize),
 }
 
@@ -33,7 +32,7 @@ impl fmt::Display for Peer {
     }
 }
 
-/// One way through a stream.
+/// One direction of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Way {
     ToMaster,
@@ -57,14 +56,14 @@ pub(crate) enum Down {
     Closed { reason: String, clean: bool },
 }
 
-/// What a wall stands in front of.
+/// The scope of a network partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Wall {
     /// A peer is cut off from all masters.
     Peer(Peer),
-    /// A master, by its place, is cut off from all peers.
+    /// A master, by its index, is cut off from all peers.
     Master(usize),
-    /// One is cut off from the other.
+    /// One peer is cut off from one master.
     Between(Peer, usize),
 }
 
@@ -81,22 +80,21 @@ impl fmt::Display for Wall {
 #[derive(Debug)]
 struct Stream {
     peer: Peer,
-    /// The master at the other end, by its place; `None` while its peer looks for the one that
-    /// leads.
+    /// The index of the master at the other end, or `None` while the peer searches for the leader.
     master: Option<usize>,
-    /// Whether this end still listens.
+    /// Whether this end is still open.
     master_open: bool,
     peer_open: bool,
-    /// Nothing in flight arrives any more.
+    /// Whether the stream is cut, so that nothing in flight arrives.
     cut: bool,
-    /// The latest arrival so far, in either direction: nothing overtakes.
+    /// The latest arrival time in each direction, which prevents reordering.
     up_at: Timestamp,
     down_at: Timestamp,
-    /// Nothing gets to the master over this stream, whatever its peer's other streams do.
+    /// Whether this stream delivers nothing to the master, regardless of the peer's other streams.
     stalled: bool,
-    /// The master's end has had a message of the peer's.
+    /// Whether the master has received a message on this stream.
     spoken: bool,
-    /// What has come to the place where it is held up.
+    /// The messages held by a partition or a stall.
     held_up: VecDeque<Up>,
     held_down: VecDeque<Down>,
 }
@@ -110,7 +108,7 @@ pub(crate) struct Net {
     pub(crate) slowness: u32,
     streams: BTreeMap<u64, Stream>,
     next: u64,
-    /// Walls, the way that they block, and by how many faults.
+    /// For each partition scope and direction, the number of faults that block it.
     blocked: BTreeMap<(Wall, Way), u32>,
 }
 
@@ -126,12 +124,12 @@ impl Net {
         }
     }
 
-    /// How long one message takes.
+    /// Samples the delay of one message.
     pub(crate) fn delay(&mut self) -> Duration {
         rng::between(&mut self.rng, self.delay.0, self.delay.1) * self.slowness
     }
 
-    /// A new stream of `peer`, to no master yet; numbers are never used twice.
+    /// Opens a stream for `peer`, not yet connected to a master. Stream numbers are never reused.
     pub(crate) fn open(&mut self, now: Timestamp, peer: Peer) -> u64 {
         let number = self.next;
         self.next += 1;
@@ -152,7 +150,8 @@ impl Net {
         number
     }
 
-    /// When something sent to the master now arrives; `None` when nobody would hear it.
+    /// The arrival time of a message sent to the master now, or `None` if it would not be
+    /// delivered.
     pub(crate) fn send_up(&mut self, now: Timestamp, number: u64) -> Option<Timestamp> {
         let delay = self.delay();
         let stream = self.streams.get_mut(&number)?;
@@ -163,7 +162,8 @@ impl Net {
         Some(stream.up_at)
     }
 
-    /// When something sent by the master now arrives; `None` when nobody would hear it.
+    /// The arrival time of a message sent by the master now, or `None` if it would not be
+    /// delivered.
     pub(crate) fn send_down(&mut self, now: Timestamp, number: u64) -> Option<Timestamp> {
         let delay = self.delay();
         let stream = self.streams.get_mut(&number)?;
@@ -174,7 +174,7 @@ impl Net {
         Some(stream.down_at)
     }
 
-    /// The peer closes its end; returns when the master hears of it.
+    /// Closes the peer's end, and returns when the master notices.
     pub(crate) fn close_by_peer(&mut self, now: Timestamp, number: u64) -> Option<Timestamp> {
         let at = self.send_up(now, number);
         if let Some(stream) = self.streams.get_mut(&number) {
@@ -183,7 +183,7 @@ impl Net {
         at
     }
 
-    /// The master closes its end; returns when the peer hears of it.
+    /// Closes the master's end, and returns when the peer notices.
     pub(crate) fn close_by_master(&mut self, now: Timestamp, number: u64) -> Option<Timestamp> {
         let at = self.send_down(now, number);
         if let Some(stream) = self.streams.get_mut(&number) {
@@ -192,8 +192,8 @@ impl Net {
         at
     }
 
-    /// Breaks a stream: what is in flight is lost, and each end notices at its own time. Returns
-    /// those times, master first; `None` when it is broken already.
+    /// Breaks a stream, losing the messages in flight. Returns the times at which the master and
+    /// the peer notice, or `None` if it is already broken.
     pub(crate) fn cut(
         &mut self,
         now: Timestamp,
@@ -210,25 +210,25 @@ impl Net {
         Some((notice(), notice()))
     }
 
-    /// The stream leads to this master.
+    /// Connects the stream to this master.
     pub(crate) fn connect(&mut self, number: u64, master: usize) {
         if let Some(stream) = self.streams.get_mut(&number) {
             stream.master = Some(master);
         }
     }
 
-    /// Whose stream it is that leads nowhere yet.
+    /// The peer of a stream that is not yet connected to a master.
     pub(crate) fn seeker(&self, number: u64) -> Option<Peer> {
         let stream = self.streams.get(&number)?;
         (stream.master.is_none() && stream.peer_open).then_some(stream.peer)
     }
 
-    /// Blocks one way through a wall, for streams to come too.
+    /// Blocks one direction of a partition scope, including future streams.
     pub(crate) fn block(&mut self, wall: Wall, way: Way) {
         *self.blocked.entry((wall, way)).or_default() += 1;
     }
 
-    /// Takes one block back; returns the streams of which something may be held now.
+    /// Removes one block, and returns the streams that may have held messages.
     pub(crate) fn unblock(&mut self, wall: Wall, way: Way) -> Vec<u64> {
         if let Some(blocks) = self.blocked.get_mut(&(wall, way)) {
             *blocks -= 1;
@@ -245,7 +245,7 @@ impl Net {
         held.map(|(number, _)| *number).collect()
     }
 
-    /// A stream needs both ways to be opened.
+    /// Whether a stream can be opened, which needs both directions.
     pub(crate) fn is_reachable(&self, peer: Peer, master: usize) -> bool {
         let ways = [Way::ToMaster, Way::FromMaster];
         !ways.iter().any(|way| self.is_blocked(peer, master, *way))
@@ -265,26 +265,26 @@ impl Net {
             .any(|wall| self.blocked.contains_key(&(*wall, way)))
     }
 
-    /// Whether what comes over this stream goes no further on this way.
+    /// Whether messages on this stream are held in this direction.
     fn holds(&self, stream: &Stream, way: Way) -> bool {
         match stream.master {
             Some(master) => {
                 (way == Way::ToMaster && stream.stalled)
                     || self.is_blocked(stream.peer, master, way)
             }
-            // Nothing is said yet by anybody but the peer.
+            // Until the stream is connected, only the peer sends.
             None => way == Way::ToMaster,
         }
     }
 
-    /// Holds up what goes to the master over this one stream, or lets it go.
+    /// Stalls or resumes delivery to the master on this one stream.
     pub(crate) fn stall(&mut self, number: u64, stalled: bool) {
         if let Some(stream) = self.streams.get_mut(&number) {
             stream.stalled = stalled;
         }
     }
 
-    /// Holds what came up when it cannot pass; gives it back when it can.
+    /// Returns a message to the master if it can pass, and otherwise holds it.
     pub(crate) fn pass_up(&mut self, number: u64, up: Up) -> Option<Up> {
         let held = self
             .streams
@@ -303,12 +303,12 @@ impl Net {
         }
     }
 
-    /// Whether the first message has got to the master over this stream.
+    /// Whether the master has received the first message on this stream.
     pub(crate) fn has_spoken(&self, number: u64) -> bool {
         self.streams.get(&number).is_some_and(|s| s.spoken)
     }
 
-    /// Holds what came down when it cannot pass; gives it back when it can.
+    /// Returns a message to the peer if it can pass, and otherwise holds it.
     pub(crate) fn pass_down(&mut self, number: u64, down: Down) -> Option<Down> {
         let held = self
             .streams
@@ -323,12 +323,12 @@ impl Net {
         }
     }
 
-    /// How much a peer has not read.
+    /// The number of messages that the peer has not read.
     pub(crate) fn n_held_down(&self, number: u64) -> usize {
         self.streams.get(&number).map_or(0, |s| s.held_down.len())
     }
 
-    /// What was held on its way to the master, when it is held no longer.
+    /// Takes the held messages to the master, if they are no longer blocked.
     pub(crate) fn released_up(&mut self, number: u64) -> VecDeque<Up> {
         match self.streams.get(&number) {
             Some(stream) if !self.holds(stream, Way::ToMaster) => {}
@@ -338,7 +338,7 @@ impl Net {
         stream.map_or_else(VecDeque::new, |s| std::mem::take(&mut s.held_up))
     }
 
-    /// What was held on its way to the peer, when it is held no longer.
+    /// Takes the held messages to the peer, if they are no longer blocked.
     pub(crate) fn released_down(&mut self, number: u64) -> VecDeque<Down> {
         match self.streams.get(&number) {
             Some(stream) if !self.holds(stream, Way::FromMaster) => {}
@@ -348,14 +348,14 @@ impl Net {
         stream.map_or_else(VecDeque::new, |s| std::mem::take(&mut s.held_down))
     }
 
-    /// Whether something that arrives at the master is heard.
+    /// Whether a message that arrives at the master's end is delivered.
     pub(crate) fn heard_by_master(&self, number: u64, closing: bool) -> bool {
         self.streams
             .get(&number)
             .is_some_and(|s| s.master_open && (closing || !s.cut))
     }
 
-    /// Who hears what arrives at the peer's end, if anybody.
+    /// The peer that receives a message arriving at its end, if any.
     pub(crate) fn heard_by_peer(&self, number: u64, closing: bool) -> Option<Peer> {
         self.streams
             .get(&number)
@@ -363,17 +363,17 @@ impl Net {
             .map(|s| s.peer)
     }
 
-    /// Whose stream it is.
+    /// The stream's peer.
     pub(crate) fn peer(&self, number: u64) -> Option<Peer> {
         self.streams.get(&number).map(|s| s.peer)
     }
 
-    /// The master at its other end, by its place.
+    /// The index of the stream's master.
     pub(crate) fn master(&self, number: u64) -> Option<usize> {
         self.streams.get(&number).and_then(|s| s.master)
     }
 
-    /// The master knows that the stream is over.
+    /// Records that the master has noticed the end of the stream.
     pub(crate) fn closed_at_master(&mut self, number: u64) {
         if let Some(stream) = self.streams.get_mut(&number) {
             stream.master_open = false;
@@ -381,7 +381,7 @@ impl Net {
         }
     }
 
-    /// The peer knows that the stream is over.
+    /// Records that the peer has noticed the end of the stream.
     pub(crate) fn closed_at_peer(&mut self, number: u64) {
         if let Some(stream) = self.streams.get_mut(&number) {
             stream.peer_open = false;
@@ -389,7 +389,7 @@ impl Net {
         }
     }
 
-    /// Streams to this master that are whole, in the order of their opening.
+    /// The intact streams to this master, in the order of their opening.
     pub(crate) fn whole(&self, master: usize) -> Vec<u64> {
         self.streams
             .iter()

@@ -1,8 +1,9 @@
-//! A master that lost its disk and was started as on its first day: it leads a cluster of its own,
-//! at an address that everybody knows.
+//! Simulates a master that lost its disk and was bootstrapped again: it leads a separate cluster at
+//! an address that all peers know.
 //!
-//! Nobody may follow it who belongs to the other one. A peer that never was registered anywhere
-//! cannot know better; here it waits, as such a master keeps quiet while others may claim it.
+//! No peer of the original cluster may follow it. A peer that has never registered cannot tell the
+//! clusters apart; here it waits, because such a master stays silent while the others may still
+//! claim it.
 
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ impl World {
         }
     }
 
-    /// The others claim their member, and an operator has it join them.
+    /// The other masters claim their member, and an operator makes it rejoin them.
     pub(super) fn bring_home(&mut self, master: usize) {
         if let Some(node) = self.masters.get_mut(master) {
             node.astray = false;
@@ -41,7 +42,7 @@ impl World {
         }
     }
 
-    /// A peer asked a master who leads that leads another cluster.
+    /// Checks a peer that asked a master of another cluster for the leader.
     pub(super) fn on_stranger(&self, peer: Peer, master: usize) -> Checked {
         let belongs = match peer {
             Peer::Agent(i) => self.machines.get(i).is_some_and(|m| m.actor.id().is_some()),

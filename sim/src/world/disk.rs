@@ -1,7 +1,7 @@
-//! The masters' disks: every write takes its time, and a crash loses or tears what is not written.
+//! The masters' disks: every write takes time, and a crash loses or tears unfinished writes.
 //!
-//! As in the real edge, all that waits while the disk is busy becomes one block and one sync, and
-//! a write that fails ends the process.
+//! As in the real I/O layer, all writes queued while the disk is busy become one block and one
+//! sync, and a failed write terminates the process.
 
 use std::time::Duration;
 
@@ -16,14 +16,14 @@ use crate::faults::CrashPoint;
 use crate::faults::injected_bug::InjectedBug;
 use crate::rng;
 
-/// How long a full disk's master stays away before it is started again.
+/// How long a master with a full disk stays down before it is restarted.
 const RESTART: Duration = Duration::from_secs(2);
-/// How long a disk that lies keeps a write in its cache.
+/// How long a disk that acknowledges early keeps a write in its cache.
 const CACHED: Duration = Duration::from_secs(5);
-/// How much of an unfinished write may be on the disk after all.
+/// The maximum number of bytes of an unfinished write that may reach the disk.
 const TORN_MAX: usize = 4096;
 
-/// How a master's disk does.
+/// The condition of a master's disk.
 #[derive(Debug)]
 pub(super) struct Disk {
     rng: Rng,
@@ -49,14 +49,14 @@ impl Disk {
         rng::between(&mut self.rng, low, high)
     }
 
-    /// How much of what was being written is there after a crash, and whether with a hole in it.
+    /// How much of the unfinished write survives a crash, and whether it has a hole.
     fn torn(&mut self) -> (usize, bool) {
         (self.rng.usize(0..TORN_MAX), self.rng.bool())
     }
 }
 
 impl World {
-    /// The disk takes up what waits, unless it is busy.
+    /// Starts writing the queued records, unless the disk is busy.
     pub(super) fn start_write(&mut self, master: usize) -> Checked {
         let now = self.now();
         let Some(node) = self.masters.get_mut(master) else {
@@ -94,7 +94,7 @@ impl World {
         Ok(())
     }
 
-    /// What this run of a master was writing is on its disk.
+    /// Handles the completion of a write by this run of a master.
     pub(super) fn on_written(&mut self, master: usize, run: u32) -> Checked {
         let Some(node) = self.masters.get_mut(master).filter(|node| node.runs == run) else {
             return Ok(());
@@ -130,7 +130,7 @@ impl World {
         }
     }
 
-    /// What is left on the disk of a process that ends now.
+    /// Leaves the disk as it would be if the process crashed now.
     pub(super) fn tear(&mut self, master: usize) {
         let Some(node) = self.masters.get_mut(master) else {
             return;
@@ -139,7 +139,7 @@ impl World {
             && !process.writing.is_empty()
         {
             node.folder.break_sync();
-            // It fails: that is what it is for.
+            // The write is meant to fail.
             let _ = process.store.write(&process.writing);
         }
         let (keep, torn) = node.disk.torn();

@@ -1,4 +1,4 @@
-//! Things going wrong, and getting right again.
+//! Injects faults and ends them.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,37 +13,37 @@ use crate::faults::injected_bug::InjectedBug;
 use crate::faults::{CrashPoint, Fault, Whom};
 use crate::network::streams::{Down, Peer, Up, Wall, Way};
 
-/// The end of something that went wrong.
+/// The end of a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Relief {
-    /// Messages take as long as ever.
+    /// Message delays return to normal.
     FastNetwork,
-    /// Nothing is lost or doubled any more.
+    /// Messages are no longer lost or duplicated.
     Lossless,
-    /// A way through a wall is free.
+    /// One direction of a partition heals.
     Unblock(Wall, Way),
-    /// A way from one master to another is free.
+    /// The link from one master to another heals.
     Heal(usize, usize),
-    /// A master that was stopped goes on.
+    /// A paused master resumes.
     Resume(usize),
-    /// A peer that did not read reads again.
+    /// A slow reader resumes reading.
     Reads(Peer),
     /// The peer's end of a half open stream breaks.
     PeerReset(u64),
-    /// What was said over a half open stream arrives, and its end.
+    /// The messages held on a half-open stream are delivered, followed by its close.
     Unstall(u64),
-    /// An operator takes an order back.
+    /// An operator reverts a request.
     Order(Undo),
-    /// A master begins again with what was durable.
+    /// A master restarts from its durable state.
     MasterBack(usize),
-    /// A master that leads a cluster of its own belongs to that of the others again.
+    /// A master that leads a separate cluster rejoins the original one.
     BroughtHome(usize),
-    /// A run of a master that was removed ends.
+    /// The process of a removed master exits.
     Farewell(usize, u32),
 }
 
-/// How much may wait for a peer that does not read; the real master's bound is larger, and here
-/// it must be reached.
+/// How many messages may queue for a peer that does not read. The real master's limit is larger;
+/// this one is low so that runs reach it.
 const UNREAD_MAX: usize = 100;
 
 impl World {
@@ -191,7 +191,7 @@ impl World {
             Fault::ForgetsOffers { framework, lasts } => {
                 if let Some(node) = self.frameworks.get_mut(framework) {
                     node.forgets_until = now + lasts;
-                    // Whoever mends it starts it anew.
+                    // The fix for such a bug involves restarting the framework.
                     let cut = Happening::Cut(Peer::Framework(framework));
                     self.queue.at(now + lasts, cut);
                 }
@@ -204,7 +204,7 @@ impl World {
         Ok(())
     }
 
-    /// The peer's end breaks soon, and what was said over the stream arrives later.
+    /// Breaks the peer's end soon, and delivers the stream's messages later.
     pub(super) fn half_open(&mut self, stream: u64, lasts: Duration) {
         self.net.stall(stream, true);
         self.relieve(lasts / 4, Relief::PeerReset(stream));
@@ -270,7 +270,7 @@ impl World {
         Ok(())
     }
 
-    /// The master's edge gives a peer up for which too much waits.
+    /// Disconnects a peer with too many queued messages, as the master's I/O layer does.
     pub(super) fn bound_unread(&mut self, stream: u64) -> Checked {
         if self.net.n_held_down(stream) <= UNREAD_MAX {
             return Ok(());
@@ -283,7 +283,7 @@ impl World {
         Ok(())
     }
 
-    /// The place of a master that something happens to.
+    /// The index of the master that a fault targets.
     fn place_of(&self, whom: Whom) -> usize {
         match whom {
             Whom::Place(place) => place,
@@ -325,7 +325,8 @@ impl World {
         }
     }
 
-    /// The process goes on in the middle of what it did, and only then hears what has come.
+    /// Resumes a paused master. It continues its interrupted work before it handles the held
+    /// events.
     fn resume(&mut self, master: usize) -> Checked {
         let now = self.now();
         let Some(node) = self.masters.get_mut(master) else {
@@ -369,8 +370,8 @@ impl World {
         }
     }
 
-    /// A member's disk is exchanged. One at a time: a group that loses a majority of its disks is
-    /// lost, and nothing could be asked of it.
+    /// Replaces a member's disk, one at a time: a group that loses a majority of its disks is lost,
+    /// and no invariant could be expected of it.
     fn replace(&mut self, master: usize, running: bool) -> Checked {
         let now = self.now();
         if !self.is_whole() || self.masters.len() < 3 {
@@ -405,7 +406,7 @@ impl World {
         }
     }
 
-    /// A framework's process ends and no other begins.
+    /// Ends a framework's process without restarting it.
     fn leave(&mut self, i: usize) {
         let Some(node) = self.frameworks.get_mut(i).filter(|node| !node.gone) else {
             return;

@@ -1,4 +1,4 @@
-//! What masters say to each other, and who of them belongs to the group.
+//! Messages between masters, and the membership of their group.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,30 +14,30 @@ use super::masters::MasterNode;
 use super::{Checked, Happening, World};
 use crate::error::{BrokenInvariant, broken};
 
-/// How often an operator looks whether the next change of the members can be made.
+/// How often the operator checks whether the next membership change can be made.
 const OPERATOR_PAUSE: Duration = Duration::from_millis(500);
-/// How long a removed master goes on.
+/// How long a removed master keeps running.
 const FAREWELL: Duration = Duration::from_secs(1);
-/// Numbers of members that come in the place of others begin here.
+/// The first member ID for replacement masters.
 const NEXT_ID: u64 = 100;
 
-/// What an operator of the masters wants next.
+/// The next membership change that the masters' operator wants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Goal {
-    /// The master at this place is a voter.
+    /// The master with this index becomes a voter.
     Join(usize),
-    /// The member of this number is none any more.
+    /// The member with this ID is removed.
     Leave(u64),
-    /// The master at this place begins with an empty disk, as another member.
+    /// The master with this index restarts with an empty disk, as a new member.
     Renew(usize),
 }
 
 /// The network between the masters.
 #[derive(Debug, Default)]
 pub(super) struct Mesh {
-    /// Ways that are blocked, from one place to another, and by how many faults.
+    /// For each blocked link between two master indices, the number of faults that block it.
     cut: BTreeMap<(usize, usize), u32>,
-    /// Members that came in the place of others.
+    /// The number of replacement members so far.
     renewed: u64,
 }
 
@@ -57,7 +57,7 @@ impl Mesh {
 }
 
 impl World {
-    /// The first master begins the group, the others join it.
+    /// The first master bootstraps the group, and the others join it.
     pub(super) fn found_group(&mut self) -> Checked {
         for place in 0..self.masters.len() {
             let Some(node) = self.masters.get_mut(place) else {
@@ -75,7 +75,7 @@ impl World {
         Ok(())
     }
 
-    /// A message sets out to another master.
+    /// Sends a message to another master.
     pub(super) fn send_raft(&mut self, from: usize, mut message: Box<allot::RaftMessage>) {
         self.saboteur.votes(&mut message);
         let n_copies = match self.lossy {
@@ -87,7 +87,7 @@ impl World {
             },
         };
         for _ in 0..n_copies {
-            // They overtake each other, as they do not in TCP: Raft must not mind.
+            // Unlike in TCP, messages may be reordered. Raft must tolerate that.
             let at = self.now() + self.net.delay();
             let message = message.clone();
             self.queue.at(at, Happening::Raft { from, message });
@@ -97,7 +97,7 @@ impl World {
         }
     }
 
-    /// A message of another master arrives.
+    /// Delivers a message from another master.
     pub(super) fn on_raft(&mut self, from: usize, message: Box<allot::RaftMessage>) -> Checked {
         let (to, snapshot) = (message.to, message.snapshot.is_some());
         let found = self.masters.iter().position(|node| node.id == to);
@@ -116,7 +116,7 @@ impl World {
         self.turn(place)
     }
 
-    /// Whoever sent something hears what became of it; of what got lost only now and then.
+    /// Reports the result of a send to its sender. Lost messages are reported only sometimes.
     fn report(&mut self, from: usize, to: u64, snapshot: Option<bool>) {
         let input = match snapshot {
             Some(delivered) => RaftInput::SnapshotSent { to, delivered },
@@ -135,7 +135,7 @@ impl World {
         self.queue.at(at, told);
     }
 
-    /// Something about its own doings reaches a run of a master.
+    /// Delivers the result of one of its own actions to a run of a master.
     pub(super) fn on_told(&mut self, master: usize, run: u32, input: RaftInput) -> Checked {
         if self
             .masters
@@ -148,7 +148,7 @@ impl World {
         Ok(())
     }
 
-    /// An operator takes on a change of the members.
+    /// Queues a membership change for the operator.
     pub(super) fn want(&mut self, goal: Goal) {
         if self.goals.is_empty() {
             self.queue
@@ -157,12 +157,12 @@ impl World {
         self.goals.push_back(goal);
     }
 
-    /// The members are as they were meant to be, and all of them are there.
+    /// Whether no membership change is pending and all masters are running.
     pub(super) fn is_whole(&self) -> bool {
         self.goals.is_empty() && self.masters.iter().all(MasterNode::is_up)
     }
 
-    /// The operator tries to get on.
+    /// Works on the operator's pending goals.
     pub(super) fn operate(&mut self) -> Checked {
         while let Some(goal) = self.goals.front().copied() {
             if !self.is_reached(goal)? {
@@ -177,7 +177,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether a goal is reached; asks the leader for what is missing.
+    /// Whether a goal is reached. If not, requests the missing change from the leader.
     fn is_reached(&mut self, goal: Goal) -> Result<bool, BrokenInvariant> {
         if let Goal::Renew(place) = goal {
             self.renew(place)?;
@@ -219,7 +219,7 @@ impl World {
             }
             (_, None) => return Ok(true),
         };
-        // What makes no sense now is asked for again.
+        // A change that is rejected now is requested again later.
         if let Ok(effects) = process.replica.change(local, &change) {
             self.perform_replica(leader, effects)?;
             self.turn(leader)?;
@@ -227,7 +227,7 @@ impl World {
         Ok(false)
     }
 
-    /// The disk of a master is exchanged; another member begins in its place.
+    /// Replaces a master's disk and starts a new member in its place.
     fn renew(&mut self, place: usize) -> Checked {
         self.mesh.renewed += 1;
         self.renew_as(place, NEXT_ID + self.mesh.renewed)
@@ -247,7 +247,7 @@ impl World {
         self.start_master(place)
     }
 
-    /// A master that was removed hears of it and ends, after others had time to learn it too.
+    /// Makes a removed master exit, after a delay that lets the others learn of the removal.
     pub(super) fn on_members_changed(&mut self, master: usize) {
         let Some(node) = self.masters.get(master) else {
             return;

@@ -1,5 +1,5 @@
-//! A master that leads: its core takes an input, and what that decides is told when it is durable and
-//! nobody else can lead.
+//! A leading master. Its core handles inputs, and the resulting messages are sent once they are
+//! durable and no other master can lead.
 
 use allotment_master::core as master;
 use allotment_master::replica::Input;
@@ -69,7 +69,7 @@ impl World {
         Ok(())
     }
 
-    /// Performs what has become certain, as long as nobody else can lead.
+    /// Performs the committed effects while no other master can lead.
     pub(super) fn act(&mut self, master: usize) -> Checked {
         while self.may_act(master) {
             let Some(process) = self.process(master) else {
@@ -89,7 +89,7 @@ impl World {
         Ok(())
     }
 
-    /// Shows the ledger what was taken in before what is told now, or all of it.
+    /// Passes the ledger the inputs that precede the effects being sent now, or all inputs.
     fn hear_turns(&mut self, master: usize, all: bool) {
         let Some(process) = self.process(master) else {
             return;

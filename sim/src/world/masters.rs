@@ -1,9 +1,9 @@
-//! The masters: processes around the real replica, which leads or follows, and while it leads
-//! around the real core.
+//! The simulated masters: each process wraps the real replica, which leads or follows, and the real
+//! core while it leads.
 //!
-//! What stands here is what `master/src/edge` does with sockets, threads and a clock: records are
-//! proposed and their effects held back (`Leadership`), and nothing is taken in or told without a
-//! lease.
+//! This module does what `master/src/edge` does with sockets, threads and a clock: records are
+//! proposed and their effects held back (`Leadership`), and no input is handled and no message sent
+//! without a lease.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -30,60 +30,60 @@ use crate::faults::injected_bug::InjectedBug;
 use crate::queue::Ticket;
 use crate::rng;
 
-/// The election timeout in ticks, as in the real edge.
+/// The election timeout in ticks, as in the real master.
 pub(super) const ELECTION_TICKS: u32 = 12;
-/// A log longer than this is replaced by a snapshot. The real bound is larger, and here it must
-/// be reached.
+/// A log longer than this is replaced by a snapshot. The real limit is larger; this one is low so
+/// that runs reach it.
 const COMPACT_BYTES: usize = 24 * 1024;
 /// How much of the log is kept in memory for masters that lag a little.
 const KEEP_BYTES: usize = 4 * 1024;
 
-/// One master's place: its disk, its clock, and the process that is there at times.
+/// One master's machine: its disk, its clock, and its process if that is running.
 pub(super) struct MasterNode {
-    /// The number of the member whose disk it is.
+    /// The ID of the member that owns the disk.
     pub(super) id: u64,
     pub(super) folder: MemoryFolder,
     pub(super) process: Option<Process>,
-    /// Counts processes.
+    /// The number of processes started so far.
     pub(super) runs: u32,
-    /// The process is stopped since then, and what reaches it waits.
+    /// While the process is paused: since when, and the events held for it.
     pub(super) paused: Option<(Timestamp, VecDeque<Happening>)>,
     pub(super) clock: Clock,
-    /// How far its clock is off when it comes back.
+    /// How far its clock jumps at the next restart, in seconds.
     pub(super) clock_jumps: i32,
     pub(super) disk: Disk,
-    /// Where it dies next while it leads, and for how long.
+    /// The point at which it next crashes while leading, and how long it stays down.
     pub(super) crash: Option<(CrashPoint, Duration)>,
     pub(super) wake: Option<Ticket>,
-    /// It leads a cluster of its own, of which nothing but its answers is simulated.
+    /// Whether it leads a separate cluster. Only its responses to leader lookups are simulated.
     pub(super) astray: bool,
-    /// Of the version that knows less of the wire and of the records.
+    /// Whether it runs the older version of the wire protocol and the records.
     pub(super) older: bool,
 }
 
-/// A master that runs.
+/// A running master process.
 pub(super) struct Process {
     pub(super) replica: Replica,
     pub(super) store: Store,
-    /// What waits for the disk, and what the disk is at.
+    /// The writes queued for the disk, and the writes in progress.
     pub(super) writes: Vec<Write>,
     pub(super) writing: Vec<Write>,
-    /// The leadership that may act, and until when by its own clock.
+    /// The epoch of the leadership that holds the lease, and its expiry on the master's clock.
     pub(super) lease: (u64, Timestamp),
     pub(super) leadership: Option<Leadership>,
     pub(super) allocator: Watched,
-    /// What was offered and launched in this leadership.
+    /// The offers and launches of this leadership.
     pub(super) ledger: Ledger,
-    /// Stepped inputs that the ledger has not heard of: it goes with what is sent, and
-    /// their effects wait. With each, whether it has any.
+    /// The handled inputs not yet passed to the ledger, each with whether it has effects. The
+    /// ledger follows what is sent, and their effects are still held back.
     pub(super) turns: VecDeque<(Option<Heard>, bool)>,
-    /// What waits for the core.
+    /// The inputs queued for the core.
     pub(super) backlog: VecDeque<master::Input>,
-    /// Commits that wait for their reply: whose, of which process.
+    /// The commits that await a reply, each with its framework and process number.
     pub(super) commits: BTreeMap<RequestId, (usize, u64)>,
-    /// It took something in since the books were last compared.
+    /// Whether the core has handled an input since the accounts were last compared.
     pub(super) stepped: bool,
-    /// Steps since all books were compared.
+    /// The steps since the last full comparison of the accounts.
     pub(super) unchecked: u32,
 }
 
@@ -105,19 +105,19 @@ impl MasterNode {
         }
     }
 
-    /// Its number as an address.
+    /// The address of the member with this ID.
     pub(super) fn address(id: u64) -> String {
         format!("m{id}:5050")
     }
 
-    /// Whether it runs and is not stopped.
+    /// Whether the master is running and not paused.
     pub(super) fn is_up(&self) -> bool {
         self.process.is_some() && self.paused.is_none()
     }
 }
 
 impl Process {
-    /// Whether the core that lives here may do something at this moment.
+    /// Whether this process's core holds a valid lease now.
     fn may_act(&self, local: Timestamp) -> bool {
         let (epoch, until) = self.lease;
         self.leadership
@@ -148,7 +148,7 @@ impl World {
         (0..self.masters.len()).find(|master| self.may_act(*master))
     }
 
-    /// Whom a master would send others to.
+    /// The leader to which this master would redirect peers.
     pub(super) fn believed_leader(&self, master: usize) -> Option<usize> {
         let process = self.masters.get(master)?.process.as_ref()?;
         if process.leadership.is_some() {
@@ -158,7 +158,7 @@ impl World {
         self.masters.iter().position(|node| node.id == leader)
     }
 
-    /// A master's process begins with what its disk holds.
+    /// Starts a master's process, which recovers from its disk.
     pub(super) fn start_master(&mut self, master: usize) -> Checked {
         let now = self.now();
         let tick = self.tick;
@@ -209,7 +209,8 @@ impl World {
         self.turn(master)
     }
 
-    /// The process dies with all it had in memory; it is back after a while, or never by itself.
+    /// Crashes a master, losing its memory. It restarts after `down`, or not by itself if that is
+    /// `None`.
     pub(super) fn crash_master(&mut self, master: usize, down: Option<Duration>) {
         let now = self.now();
         self.trace.note(now, || {
@@ -237,7 +238,7 @@ impl World {
         }
     }
 
-    /// A deadline of the replica or of the core.
+    /// Handles a deadline of the replica or of the core.
     pub(super) fn wake_master(&mut self, master: usize) -> Checked {
         let now = self.now();
         let Some(node) = self.masters.get_mut(master) else {
@@ -268,7 +269,7 @@ impl World {
     pub(super) fn perform_replica(&mut self, master: usize, effects: Vec<Effect>) -> Checked {
         let now = self.now();
         for effect in effects {
-            // It may have died of the effect before.
+            // The previous effect may have crashed the master.
             let Some(node) = self.masters.get_mut(master) else {
                 return Ok(());
             };
@@ -322,7 +323,7 @@ impl World {
         Ok(())
     }
 
-    /// A master leads from now on: a core of its own, and books that begin empty.
+    /// Starts a leadership, with a new core and an empty ledger.
     fn on_lead(
         &mut self,
         master: usize,
@@ -381,8 +382,8 @@ impl World {
         Ok(())
     }
 
-    /// For a injected bug: the leader gives its leadership up and begins another in the same term,
-    /// with what is applied by now.
+    /// For an injected bug: the leader steps down and starts another leadership in the same term,
+    /// from the applied state.
     pub(super) fn lead_twice(&mut self, master: usize) -> Checked {
         let now = self.now();
         let Some(node) = self.masters.get(master) else {
@@ -404,7 +405,7 @@ impl World {
         self.perform_replica(master, vec![Effect::Follow, again])
     }
 
-    /// Drops the core and everything that it was about to do or say.
+    /// Drops the core and all of its pending inputs and effects.
     fn abdicate(&mut self, master: usize) {
         let now = self.now();
         self.trace
@@ -428,7 +429,7 @@ impl World {
         }
     }
 
-    /// Something reaches the core, if one lives here.
+    /// Queues an input for the core, if this master leads.
     pub(super) fn put(&mut self, master: usize, input: master::Input) -> Checked {
         if let Some(process) = self.process(master)
             && process.leadership.is_some()
@@ -438,7 +439,8 @@ impl World {
         self.turn(master)
     }
 
-    /// Does what has become certain and takes in what waits, as far as that may be.
+    /// Performs committed effects and handles queued inputs, as far as the lease and capacity
+    /// allow.
     pub(super) fn turn(&mut self, master: usize) -> Checked {
         loop {
             self.act(master)?;
@@ -473,12 +475,12 @@ impl World {
         Ok(())
     }
 
-    /// Whether the master's timers are broken by now.
+    /// Whether the injected bug has stopped the master's timers.
     pub(super) fn forgets_time(&self) -> bool {
         self.saboteur.is(InjectedBug::TimersForgotten) && self.now() > Timestamp::from_secs(200)
     }
 
-    /// What a master announces to wake up for.
+    /// The master's next deadline.
     pub(super) fn master_deadline(&self, master: usize) -> Option<Timestamp> {
         let node = self.masters.get(master).filter(|node| node.is_up())?;
         let process = node.process.as_ref()?;

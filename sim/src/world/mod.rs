@@ -1,7 +1,7 @@
-//! A whole cluster on virtual time: masters, machines, frameworks, and the streams between.
+//! A whole cluster on virtual time: masters, machines, frameworks, and the streams between them.
 //!
-//! The world performs the effects that the cores ask for, and shows everything that passes to the
-//! checks. It decides nothing but delays and faults, and those from the seed.
+//! The world performs the effects that the cores request, and passes all traffic to the checks. It
+//! decides only delays and faults, both from the seed.
 
 mod astray;
 mod disk;
@@ -56,33 +56,34 @@ use operators::Order;
 use outputs::Fetch;
 pub(crate) use setup::{FAILOVER_TIMEOUT, Seat, Setup};
 
-/// More events than this at one instant are a loop that makes no progress.
+/// More events than this at one instant indicate a loop that makes no progress.
 const SAME_INSTANT_MAX: u64 = 200_000;
-/// Ten times what the busiest hours take: an exchange that feeds itself never ends.
+/// Ten times the steps of the busiest runs. This stops a self-sustaining message exchange, which
+/// would never end.
 const STEPS_MAX: u64 = 5_000_000;
 
-/// How many millionths clocks are too fast or too slow at most; a crystal is ten times as good,
-/// and the masters' lease bears five times as much.
+/// The maximum clock drift in parts per million. A crystal is ten times better, and the masters'
+/// lease tolerates five times as much.
 const DRIFT_MAX: i32 = 10_000;
 
-/// Something that will happen.
+/// A scheduled event.
 #[derive(Debug)]
 enum Happening {
-    /// A deadline that a part announced.
+    /// A component's deadline is due.
     Wake(Part),
-    /// Something reaches the master over a stream.
+    /// A message reaches the master over a stream.
     Up(u64, Up),
-    /// Something reaches the other end of a stream.
+    /// A message reaches the peer's end of a stream.
     Down(u64, Down),
-    /// Something goes wrong.
+    /// A fault starts.
     Fault(Fault),
-    /// It is over.
+    /// A fault ends.
     Relief(Relief),
     /// The stream of this peer breaks.
     Cut(Peer),
-    /// The peer of this stream asks who leads, for the how manyeth time.
+    /// The stream's peer looks up the leader. The second field is the attempt number.
     Seek(u64, u32),
-    /// What this run of a master was writing is durable.
+    /// The write of this run of a master is durable.
     Written { master: usize, run: u32 },
     /// This run of a master has encoded its registry.
     Encoded {
@@ -95,33 +96,33 @@ enum Happening {
         from: usize,
         message: Box<allot::RaftMessage>,
     },
-    /// A run of a master hears what became of what it sent.
+    /// A run of a master receives the result of something that it sent.
     Told {
         master: usize,
         run: u32,
         input: allotment_raft::Input,
     },
-    /// The operator of the masters looks what is to be done.
+    /// The operator of the masters works on its next goal.
     Operate,
-    /// The operator of the cluster does.
+    /// The operator of the cluster works on its next request.
     Administer,
-    /// A framework's process of that number begins as soon as it can read what it kept.
+    /// The framework's process with this number starts, as soon as it can read its persisted state.
     FrameworkBack(usize, u64),
     /// A commit reaches the master, from this framework's process of that number.
     StoreAsked(usize, u64),
-    /// What became of it comes back.
+    /// The response to a commit arrives.
     StoreAnswered {
         framework: usize,
         process: u64,
         done: bool,
     },
-    /// Output of a job comes home, if its agent is there.
+    /// A job's output transfer completes, if its agent is available.
     Fetched(Fetch),
-    /// Look at the utilisation.
+    /// Samples the utilisation.
     Sample,
 }
 
-/// Who has deadlines.
+/// A component that has deadlines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Part {
     Master(usize),
@@ -134,9 +135,9 @@ struct MachineNode {
     stream: Option<u64>,
     wake: Option<Ticket>,
     clock: Clock,
-    /// The latest term of which a master gave it orders.
+    /// The latest term in which a master sent it a message.
     term: u64,
-    /// Of the version that knows less of the wire.
+    /// Whether it runs the older version of the wire protocol.
     older: bool,
 }
 
@@ -144,25 +145,25 @@ struct FrameworkNode {
     config: Config,
     session: Session,
     actor: FrameworkActor,
-    /// Counts its processes.
+    /// The number of its current process.
     process: u64,
-    /// What must become durable in the store, repeated until it is.
+    /// The pending commit to the store, retried until it is durable.
     commit: Option<allot::StoreCommitRequest>,
-    /// The session's number of its connection, and the stream that is it.
+    /// The session's connection number, and the corresponding stream.
     link: Option<(u64, u64)>,
     wake: Option<Ticket>,
     id: Option<FrameworkId>,
-    /// When it last heard anything good of a master.
+    /// When it last received a successful message from a master.
     heard_at: Timestamp,
-    /// It forgets the offers that it gets until then.
+    /// Until this time, it ignores the offers that it receives.
     forgets_until: Timestamp,
-    /// Its process died, and another has not begun yet.
+    /// Whether its process has crashed and not yet restarted.
     away: bool,
-    /// Its process ended for good, or was never there.
+    /// Whether its process exited permanently, or never existed.
     gone: bool,
-    /// An operator removed it.
+    /// Whether an operator removed it.
     removed: bool,
-    /// Of the version that knows less of the wire.
+    /// Whether it runs the older version of the wire protocol.
     older: bool,
 }
 
@@ -174,7 +175,7 @@ pub(crate) struct World {
     mesh: Mesh,
     pub(crate) trace: Trace,
     masters: Vec<MasterNode>,
-    /// Raft's.
+    /// The Raft tick interval.
     tick: Duration,
     module: Module,
     offer_timeout: Option<Duration>,
@@ -182,16 +183,16 @@ pub(crate) struct World {
     /// An allocation module for masters that do not lead.
     idle: Watched,
     registry_checks: RegistryChecks,
-    /// What the operator of the masters wants, in order.
+    /// The goals of the masters' operator, in order.
     goals: VecDeque<Goal>,
     next_request: u64,
-    /// What operators of the cluster want, in order; the first may have been given to a master,
-    /// so many looks ago.
+    /// The cluster operators' requests, in order. The first may be in flight, with its request ID
+    /// and its age in polls.
     orders: VecDeque<Order>,
     ordered: Option<(RequestId, u32)>,
-    /// Agents that are drained, the longest first.
+    /// The drained agents, earliest first.
     drained: VecDeque<AgentId>,
-    /// How many cores each role may have, as far as operators were promised.
+    /// The core limit of each role, as acknowledged to operators.
     limits: BTreeMap<String, u64>,
     machines: Vec<MachineNode>,
     frameworks: Vec<FrameworkNode>,
@@ -200,13 +201,13 @@ pub(crate) struct World {
     saboteur: Saboteur,
     instant: (Timestamp, u64),
     pub(crate) faults: u64,
-    /// How many faults lose and double messages now.
+    /// The number of active faults that drop and duplicate messages.
     lossy: u32,
-    /// The next stream of these is late by so much.
+    /// The delay of each of these peers' next stream.
     late: BTreeMap<Peer, Duration>,
-    /// What is to happen to the machine on which the next task of a framework starts, and when.
+    /// The disruptions, with their delays, that await the start of a framework's next task.
     ambushes: Vec<(usize, Duration, Blow)>,
-    /// Whether anybody says so much that messages must be measured.
+    /// Whether messages can be large enough that their size must be checked.
     measured: bool,
     mischief: Rng,
     sample_every: Option<Duration>,
@@ -218,7 +219,7 @@ pub(crate) struct World {
 pub(crate) struct Sample {
     pub(crate) at: Timestamp,
     pub(crate) in_use: Resources,
-    /// Per framework, instances that should run and that do.
+    /// Per framework, the desired and the running instances.
     pub(crate) instances: Vec<(usize, usize)>,
     /// Tasks that wait for an offer.
     pub(crate) waiting: usize,
@@ -350,21 +351,20 @@ impl World {
         batches.map(super::actors::batch::Batch::n_launched).sum()
     }
 
-    /// The machines that the master knows, and what they have.
+    /// The machines that the master knows, with their resources.
     pub(crate) fn machines(&self) -> impl Iterator<Item = (AgentId, Resources)> {
         let known = self.machines.iter();
         known.filter_map(|node| Some((node.actor.id()?, node.actor.total().clone())))
     }
 
-    /// The allocation module of the master that leads, to be asked; one that knows nothing when
-    /// nobody does.
+    /// The leader's allocation module, for queries, or an empty module if there is no leader.
     pub(crate) fn allocator(&self) -> &dyn Allocator {
         let leader = self.acting().and_then(|master| self.masters.get(master));
         let process = leader.and_then(|node| node.process.as_ref());
         process.map_or(&self.idle, |process| &process.allocator)
     }
 
-    /// Every job is submitted and done.
+    /// Whether every job has been submitted and has finished.
     pub(crate) fn batch_is_done(&self) -> bool {
         self.spark().is_none_or(|spark| spark.n_unfinished() == 0)
             && self.actors().all(|actor| {
@@ -381,7 +381,7 @@ impl World {
         self.queue.at(self.queue.now(), Happening::Sample);
     }
 
-    /// Runs until `end`, or until something is not as it must be.
+    /// Runs until `end`, or until an invariant is violated.
     pub(crate) fn run_until(&mut self, end: Timestamp) -> Checked {
         while let Some(happening) = self.queue.pop_until(end) {
             self.trace.step();
@@ -409,7 +409,7 @@ impl World {
         Ok(())
     }
 
-    /// What reaches a process that is stopped waits until it goes on.
+    /// Holds events for a paused process until it resumes.
     fn held_by_pause(&mut self, happening: Happening) -> Option<Happening> {
         let at = match &happening {
             Happening::Wake(Part::Master(master))
@@ -530,8 +530,8 @@ impl World {
         }
     }
 
-    /// Schedules the next deadline of a part. A wake-up that comes too early does no harm, so a
-    /// deadline that moved back keeps the one it has.
+    /// Schedules a component's next deadline. An early wake-up is harmless, so the existing one is
+    /// kept if the deadline moved later.
     fn rearm(&mut self, part: Part) {
         let now = self.now();
         let (deadline, held) = match part {
@@ -586,7 +586,7 @@ impl World {
     }
 }
 
-/// A clock that is off by so many seconds at most, and goes a little wrong.
+/// A clock with a random skew of at most `seconds`, and a small drift.
 fn skewed(rng: &mut Rng, seconds: i32) -> Clock {
     let clock = Clock::off_by(rng.i32(-seconds..=seconds));
     clock.drifting(rng.i32(-DRIFT_MAX..=DRIFT_MAX))

@@ -1,4 +1,4 @@
-//! Operators of the cluster: what they order, again and again until a master has done it.
+//! Simulated cluster operators, who repeat each request until a master has applied it.
 
 use std::time::Duration;
 
@@ -9,35 +9,35 @@ use allotment_types::AgentId;
 
 use super::{Checked, Happening, World};
 
-/// How often an operator looks whether an order was carried out.
+/// How often an operator checks whether a request was applied.
 const PAUSE: Duration = Duration::from_millis(500);
-/// How many looks later it is given again.
+/// The number of polls after which a request is repeated.
 const PATIENCE: u32 = 8;
 
-/// What an operator wants to be so; giving it twice does no harm.
+/// An operator's idempotent request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Order {
-    /// The role of this framework has at most so many cores, or as many as it likes.
+    /// Sets or removes the core limit of this framework's role.
     Limit(usize, Option<u64>),
-    /// The role of this framework counts so much.
+    /// Sets the weight of this framework's role.
     Weight(usize, u8),
-    /// Nothing runs on this agent.
+    /// Drains this agent.
     Drain(AgentId),
-    /// This agent is used again.
+    /// Reactivates this agent.
     Activate(AgentId),
 }
 
-/// An order that is taken back in the end.
+/// A request that is eventually reverted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Undo {
     /// The limit of this framework's role.
     Limit(usize),
-    /// The oldest drain that stands.
+    /// The oldest drain still in effect.
     Drains,
 }
 
 impl World {
-    /// An operator gives an order.
+    /// Queues an operator's request.
     pub(super) fn order(&mut self, order: Order) {
         if self.orders.is_empty() {
             self.queue.at(self.now() + PAUSE, Happening::Administer);
@@ -59,14 +59,15 @@ impl World {
         }
     }
 
-    /// The first order is given, and given again when nobody answers.
+    /// Sends the first queued request, and repeats it if there is no response.
     pub(super) fn administer(&mut self) -> Checked {
         let Some(order) = self.orders.front().cloned() else {
             return Ok(());
         };
         self.queue.at(self.now() + PAUSE, Happening::Administer);
-        // A master that does not know a record stops: limits, weights and drains came later than
-        // the older version, and operators are told to wait with what is new.
+        // A master stops on a record that it does not know. Limits, weights and drains are newer
+        // than the older version, and operators are instructed not to use new features until the
+        // upgrade is done.
         if !self.masters_are_upgraded() {
             return Ok(());
         }
@@ -84,7 +85,7 @@ impl World {
             return Ok(());
         };
         if let Order::Limit(framework, cpus) = order {
-            // Until it is answered both the old and the new limit may hold.
+            // Until the response arrives, either the old or the new limit may apply.
             let name = self.role_name(framework);
             let old = self.limits.get(&name).copied();
             let lax = old.zip(cpus).map(|(old, new)| old.max(new));
@@ -95,7 +96,7 @@ impl World {
         self.put(leader, master::Input::Request { id, request })
     }
 
-    /// A master has carried the order out, or refused it.
+    /// Handles a master's response: the request was applied or rejected.
     pub(super) fn on_ordered(&mut self, done: bool) {
         self.ordered = None;
         let order = self.orders.pop_front();
@@ -171,7 +172,7 @@ impl World {
         if self.acting().is_none() {
             return Ok(());
         }
-        // It is turned away for good, if it still is there to hear it.
+        // The framework is permanently rejected, if it is still running to notice.
         if let Some(node) = self.frameworks.get_mut(i) {
             node.removed = true;
         }

@@ -1,4 +1,4 @@
-//! What runs of batch jobs left is brought home from their agents, wherever those are by then.
+//! Fetches the output of batch runs from their agents, at whichever address those have by then.
 
 use std::time::Duration;
 
@@ -7,23 +7,23 @@ use allotment_types::{AgentId, TaskId};
 use super::{Checked, Happening, World};
 use crate::faults::injected_bug::InjectedBug;
 
-/// When an agent that was away is looked for again.
+/// The retry interval for an unavailable agent.
 const AGAIN: Duration = Duration::from_secs(5);
 
-/// The output of one run, on its way.
+/// The transfer of one run's output.
 #[derive(Debug, Clone)]
 pub(super) struct Fetch {
     framework: usize,
-    /// Of the framework.
+    /// The framework's process number.
     process: u64,
     agent: AgentId,
     task: TaskId,
-    /// Where the agent served when the run ended.
+    /// The agent's address when the run ended.
     address: Option<String>,
 }
 
 impl World {
-    /// A framework begins to bring output home.
+    /// Starts an output transfer for a framework.
     pub(super) fn fetch(&mut self, i: usize, (agent, task): (AgentId, TaskId), takes: Duration) {
         let fetch = Fetch {
             framework: i,
@@ -35,14 +35,15 @@ impl World {
         self.queue.at(self.now() + takes, Happening::Fetched(fetch));
     }
 
-    /// Where an agent serves now, if it does; `None`: there is no such agent any more.
+    /// The agent's current address, if it is serving. The outer `None` means that the agent no
+    /// longer exists.
     fn address_of(&self, agent: &AgentId) -> Option<Option<String>> {
         let mut machines = self.machines.iter();
         let there = machines.find(|node| node.actor.id().as_ref() == Some(agent))?;
         Some(there.actor.address())
     }
 
-    /// The time is over that this takes from an agent that is there.
+    /// Completes a transfer once its duration has passed, or retries if the agent is unavailable.
     pub(super) fn on_fetched(&mut self, fetch: Fetch) -> Checked {
         let now = self.now();
         let found = self.address_of(&fetch.agent);

@@ -1,4 +1,4 @@
-//! The other ends: machines and frameworks, and the streams they open.
+//! The masters' peers: machines and frameworks, and the streams that they open.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,8 +15,8 @@ use crate::network::message_size;
 use crate::network::streams::{Down, Peer, Up};
 use crate::words;
 
-/// How often a peer that finds no leader asks again, and how long it waits in between: a few
-/// elections in all, as in the real edges.
+/// How many times a peer retries the leader lookup, and the pause between attempts. They span a few
+/// elections, as in the real clients.
 const SEEK_TRIES: u32 = 16;
 const SEEK_PAUSE: Duration = Duration::from_millis(250);
 
@@ -103,7 +103,7 @@ impl World {
         }
     }
 
-    /// A new stream to whoever leads; it closes again when nobody does for too long.
+    /// Opens a stream to the leader. It closes again if there is no leader for too long.
     pub(super) fn open(&mut self, peer: Peer) -> u64 {
         let now = self.now();
         let stream = self.net.open(now, peer);
@@ -116,7 +116,7 @@ impl World {
         stream
     }
 
-    /// As the real edges do, a peer asks any master that it reaches who leads, and goes there.
+    /// Like the real clients, a peer asks any reachable master for the leader, and connects to it.
     pub(super) fn on_seek(&mut self, stream: u64, tries: u32) -> Checked {
         let Some(peer) = self.net.seeker(stream) else {
             self.net.closed_at_master(stream);
@@ -180,7 +180,7 @@ impl World {
         }
     }
 
-    /// How often a message arrives: once, unless messages are being lost and doubled.
+    /// How many copies of a message arrive: one, unless messages are being lost and duplicated.
     pub(super) fn copies(&mut self, may: message_faults::May) -> u32 {
         if self.lossy == 0 {
             return 1;
@@ -248,7 +248,7 @@ impl World {
         Ok(())
     }
 
-    /// A task started on a machine that something was to happen to.
+    /// Schedules a pending disruption for the machine on which a task has just started.
     fn spring_ambush(&mut self, machine: usize, (framework, _): &Key) {
         let is_its = |(i, ..): &(usize, Duration, Blow)| {
             let node = self.frameworks.get(*i);
@@ -272,7 +272,7 @@ impl World {
                 return Ok(());
             };
             if node.process != process {
-                // It died meanwhile.
+                // The process crashed in the meantime.
                 break;
             }
             let step = match input {
@@ -364,7 +364,7 @@ impl World {
                 return Err(broken!("framework {i} was permanently rejected: {text}"));
             }
             Event::Rejected { call, message } => {
-                // Kills and reconciliations while disconnected are refused by the session itself.
+                // While disconnected, the session itself rejects kills and reconciliations.
                 let node = self.frameworks.get(i);
                 if node.is_some_and(|node| node.session.is_subscribed()) && !self.is_removed(i) {
                     return Err(broken!("framework {i}'s {call} was rejected: {message}"));
@@ -389,8 +389,8 @@ impl World {
         self.calls_among(i, deeds)
     }
 
-    /// A framework that is out of reach for longer than it said is turned away for good. By their
-    /// masters' clocks, which are up to one per cent off.
+    /// Whether a framework was disconnected for longer than its failover timeout, and so is
+    /// permanently rejected. The masters' clocks drift by up to one per cent.
     fn was_away_too_long(&self, i: usize) -> bool {
         self.frameworks.get(i).is_some_and(|node| {
             let away = self.now().since(node.heard_at);
@@ -402,7 +402,7 @@ impl World {
         self.frameworks.get(i).is_some_and(|node| node.removed)
     }
 
-    /// Starts what a actor wants done; its calls come back as the session's inputs.
+    /// Performs an actor's actions, and returns its calls as inputs for the session.
     pub(super) fn calls_among(
         &mut self,
         i: usize,
@@ -437,7 +437,7 @@ impl World {
                 }
                 Deed::Fetch { run, takes } => self.fetch(i, run, takes),
                 Deed::Die => {
-                    // What it said before is on its way.
+                    // The calls made before the crash are still sent.
                     self.session_steps(i, inputs)?;
                     self.kill_framework(i)?;
                     return Ok(Vec::new());

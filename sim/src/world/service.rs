@@ -1,4 +1,4 @@
-//! A master's service: what reaches it over streams, and what it says there.
+//! A master's service: the messages that it receives and sends over streams.
 
 use std::time::Duration;
 
@@ -104,7 +104,7 @@ impl World {
                 self.down(conn.0, Down::Event(event));
             }
             master::Effect::ToAgent { conn, mut message } => {
-                // The fence: agents that heard a later leader refuse what an older one says.
+                // Fencing: agents that have seen a later leader reject messages from an older one.
                 message.term = process
                     .leadership
                     .as_ref()
@@ -140,7 +140,7 @@ impl World {
         let n_copies = self.copies(may);
         for copy in 0..n_copies {
             let last = copy + 1 == n_copies;
-            // An OFFERS event may be megabytes: the last copy is the message itself.
+            // An OFFERS event may be megabytes, so the last copy is moved instead of cloned.
             let Some(down) = (if last { left.take() } else { left.clone() }) else {
                 return;
             };
@@ -155,7 +155,7 @@ impl World {
         }
     }
 
-    /// Nobody but the agent that it came from repeats an update.
+    /// Whether a lost message would be retried. Only the originating agent retries an update.
     fn will_be_repeated(&self, down: &Down) -> bool {
         let Down::Event(event) = down else {
             return true;

@@ -1,4 +1,4 @@
-//! What a world is made of.
+//! The configuration of a world.
 
 use std::time::Duration;
 
@@ -14,20 +14,20 @@ use crate::trace::TraceDepth;
 pub(crate) struct Seat {
     pub(crate) name: String,
     pub(crate) role: Role,
-    /// It wants no offers yet.
+    /// Whether it subscribes with offers suppressed.
     pub(crate) suppressed: bool,
-    /// How long its tasks live without it.
+    /// How long its tasks survive while it is disconnected.
     pub(crate) failover_timeout: Duration,
-    /// It never comes: left out to see whether it matters.
+    /// Whether it never subscribes. Shrinking omits a framework to see whether it matters.
     pub(crate) absent: bool,
     pub(crate) actor: FrameworkActor,
 }
 
-/// How long the tasks of a framework live without it, unless it says otherwise.
+/// The default failover timeout of simulated frameworks.
 pub(crate) const FAILOVER_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
 impl Seat {
-    /// A framework in a role of its own name that wants no offers yet.
+    /// A framework in a role of its own name, with offers suppressed.
     pub(crate) fn own_role(name: &str, actor: FrameworkActor) -> Result<Self, SimulationError> {
         Ok(Self {
             name: name.to_owned(),
@@ -49,13 +49,13 @@ pub(crate) struct Setup {
     pub(crate) machines: Vec<Resources>,
     pub(crate) frameworks: Vec<Seat>,
     pub(crate) module: Module,
-    /// How long an offer stands; `None`: as long as the master's default.
+    /// The offer timeout, or `None` for the master's default.
     pub(crate) offer_timeout: Option<Duration>,
     pub(crate) delay: (Duration, Duration),
     pub(crate) trace: TraceDepth,
     pub(crate) bug: InjectedBug,
-    /// Compare every book after every step.
+    /// Whether to check the invariants after every step.
     pub(crate) checked: bool,
-    /// The agent's core rather than the model.
+    /// Whether to use the agent's real core instead of the model.
     pub(crate) real_agents: bool,
 }

@@ -1,4 +1,4 @@
-//! The masters' store as frameworks reach it, and the processes that live from it.
+//! Frameworks' access to the masters' store, and the restart of the processes that depend on it.
 
 use std::time::Duration;
 
@@ -117,7 +117,7 @@ impl World {
         self.session_steps(framework, inputs)
     }
 
-    /// A framework's process dies with all it had in memory, and another begins.
+    /// Crashes a framework's process, losing its memory, and starts another.
     pub(super) fn kill_framework(&mut self, i: usize) -> Checked {
         let Some(node) = self.frameworks.get_mut(i) else {
             return Ok(());
@@ -138,13 +138,13 @@ impl World {
         self.framework_begins(i, process)
     }
 
-    /// A new process of a framework goes on from what is kept of the old one; what the masters
-    /// keep it reads from the one that leads.
+    /// Starts a framework's new process from its persisted state. State in the masters' store is
+    /// read from the leader.
     pub(super) fn framework_begins(&mut self, i: usize, process: u64) -> Checked {
         let now = self.now();
         let leader = self.acting().and_then(|master| self.masters.get(master));
         let there = leader.and_then(|node| node.process.as_ref());
-        // What the old process asked for and is under way is part of what the new one reads.
+        // Wait for the old process's commits in flight, which the new process must see.
         let under_way = |p: &&Process| p.commits.values().any(|(framework, _)| *framework == i);
         let registry = there
             .filter(|p| !under_way(p))

@@ -1,4 +1,4 @@
-//! A rolling upgrade: processes of an older version end, and others of the present one go on.
+//! A rolling upgrade, which replaces processes of an older version by ones of the current version.
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use crate::faults::{CrashPoint, Node};
 use crate::network::older_version;
 use crate::network::streams::{Down, Peer, Up};
 
-/// How long a process takes to be exchanged.
+/// How long a process is down while it is replaced.
 const DOWN: Duration = Duration::from_secs(2);
 
 impl World {
-    /// This one is of the older version until it is upgraded.
+    /// Makes this process run the older version until it is upgraded.
     pub(crate) fn begin_older(&mut self, node: Node) {
         if let Some(older) = self.older(node) {
             *older = true;
@@ -43,7 +43,7 @@ impl World {
                 }
                 self.crash_agent(i, DOWN, false);
             }
-            // Those that keep no state have no process to exchange: they come back as they are.
+            // Stateless frameworks have no process to replace, so they only reconnect.
             Node::Peer(peer @ Peer::Framework(i)) => {
                 self.kill_framework(i)?;
                 self.cut_peer(peer, DOWN);
@@ -52,14 +52,16 @@ impl World {
         Ok(())
     }
 
-    /// Whether every master knows all records that there are.
+    /// Whether every master knows all record types.
     pub(super) fn masters_are_upgraded(&self) -> bool {
         self.masters.iter().all(|node| !node.older)
     }
 
-    /// Whether masters tell this peer's SUBSCRIBEs or registrations apart. The older version does
-    /// not: there one that comes after that of the next stream ends a framework, as in Mesos, and
-    /// an agent's tells that its latest tasks are gone.
+    /// Whether masters can order this peer's SUBSCRIBEs or registrations.
+    ///
+    /// The older version cannot. There, a SUBSCRIBE that arrives after that of the next stream ends
+    /// a framework, as in Mesos, and a late registration implies that the agent's latest tasks are
+    /// gone.
     pub(super) fn counts_attempts(&self, peer: Peer) -> bool {
         self.masters_are_upgraded() && !self.is_older(Some(peer))
     }
@@ -77,7 +79,7 @@ impl World {
         node.is_some_and(|node| node.older)
     }
 
-    /// What a peer says over a stream, in its version.
+    /// A message as the stream's peer sends it, given its version.
     pub(super) fn as_said_up(&self, stream: u64, up: Up) -> Option<Up> {
         if self.is_older(self.net.peer(stream)) {
             return older_version::older_up(up);
@@ -85,7 +87,7 @@ impl World {
         Some(up)
     }
 
-    /// What the master at the end of a stream reads, in its version.
+    /// A message as the stream's master decodes it, given its version.
     pub(super) fn as_heard_up(&self, stream: u64, up: Up) -> Option<Up> {
         if self.is_older_master(stream) {
             return older_version::older_up(up);
@@ -93,7 +95,7 @@ impl World {
         Some(up)
     }
 
-    /// What a master says over a stream and its peer reads, in their versions.
+    /// A message as the stream's master sends it and its peer decodes it, given their versions.
     pub(super) fn as_said_down(&self, stream: u64, down: Down) -> Option<Down> {
         if self.is_older_master(stream) || self.is_older(self.net.peer(stream)) {
             return older_version::older_down(down);

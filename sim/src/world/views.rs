@@ -1,16 +1,16 @@
-//! Comparing what everybody knows of the cluster: after each step, and when all is quiet.
+//! Compares all views of the cluster: after each step, and once the cluster has settled.
 
 use super::{Checked, World};
 use crate::checks::ledger::Ledger;
 use crate::error::{BrokenInvariant, broken};
 
-/// After so many steps of a master all books are compared; after each, those of the agents that it
-/// touched.
+/// All accounts are compared after this many steps of a master. After other steps, only those of
+/// the changed agents are.
 const FULL_CHECK_EVERY: u32 = 64;
 
 impl World {
-    /// The books of master, module and simulator, whenever everything that a leading master
-    /// decided was sent.
+    /// Compares the accounts of the master, the allocation module and the simulator, whenever a
+    /// leader has sent everything that it decided.
     pub(super) fn check(&mut self) -> Checked {
         for node in &mut self.masters {
             let Some(process) = &mut node.process else {
@@ -42,7 +42,7 @@ impl World {
         Ok(())
     }
 
-    /// After a quiet time: every view of the cluster is the same.
+    /// Checks that all views of the cluster agree after the settling period.
     pub(crate) fn check_settled(&self) -> Checked {
         let ledger = self.check_masters()?;
         let there = |i: usize| self.frameworks.get(i).is_some_and(|node| !node.gone);
@@ -79,7 +79,8 @@ impl World {
         Ok(())
     }
 
-    /// All masters run and have one registry, and one leads, whose ledger it is.
+    /// Checks that all masters run with the same registry and that one leads. Returns the leader's
+    /// ledger.
     fn check_masters(&self) -> Result<&Ledger, BrokenInvariant> {
         for (place, node) in self.masters.iter().enumerate() {
             let Some(process) = node.process.as_ref().filter(|_| node.is_up()) else {

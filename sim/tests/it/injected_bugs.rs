@@ -1,8 +1,8 @@
-//! The simulator must be able to fail: injected bugs are found.
+//! Tests that the simulator can fail: it must detect every injected bug.
 //!
-//! `cargo run --release -p allotment-sim --example injected_bugs` looks for the first of 500 seeds
-//! that finds each bug and prints this table; with it the proof takes seconds. That the seeds are
-//! clean without a bug is `seeds.rs`' matter.
+//! `cargo run --release -p allotment-sim --example injected_bugs` searches 500 seeds for the first
+//! that detects each bug and prints this table, with which the test takes seconds. `seeds.rs`
+//! checks that the seeds are clean without a bug.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -54,10 +54,10 @@ const FOUND_BY: [(InjectedBug, u64); 41] = [
     (InjectedBug::SparkBlamesExecutors, SPARK_SEEDS),
 ];
 
-/// A change of any core may give a seed another run: the next few are tried too.
+/// A change to any core may alter a seed's run, so the next few seeds are also tried.
 const TRIED: u64 = 4;
 
-/// Bugs that do harm on rare days alone, and the first seeds that have such a day.
+/// Bugs that are harmful only under rare faults, and the first seeds that have those faults.
 const FOUND_ON: [(InjectedBug, [u64; 4]); 8] = [
     (InjectedBug::LateRegistrationHeard, [35, 52, 12, 66]),
     (InjectedBug::StrangerFollowed, [30, 40, 54, 132]),
@@ -93,7 +93,7 @@ fn every_injected_bug_is_found() {
     }
 }
 
-/// It takes two candidates in one term, which the default scenario has once in hundreds of seeds.
+/// This needs two candidates in one term, which the default scenario has once in hundreds of seeds.
 #[test]
 #[ignore = "slow"]
 fn a_vote_that_is_granted_twice_is_found() {

@@ -1,4 +1,4 @@
-//! The laboratory: what it refuses, and what its experiments show.
+//! Scenario files: what is rejected, and what the experiments show.
 
 use allotment_sim::lab::{LabScenario, ScenarioError, run};
 

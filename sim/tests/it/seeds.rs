@@ -12,8 +12,8 @@ fn assert_clean(report: &Report) {
     }
 }
 
-/// Every seed is an hour of three masters, twenty agents, five frameworks and two dozen faults.
-/// A failing one is run again to be told.
+/// Every seed is an hour of three masters, twenty agents, five frameworks and two dozen faults. A
+/// failing seed is run again to report it.
 fn hold_every_invariant(seeds: Range<u64>) {
     let quick = Scenario {
         trace: TraceDepth::None,
@@ -30,7 +30,7 @@ fn hold_every_invariant(seeds: Range<u64>) {
             *sum += n;
         }
     });
-    // None is clean for being idle.
+    // No seed may pass merely because it is idle.
     assert!(per_framework.iter().all(|n| *n > 2), "{per_framework:?}");
     assert_eq!(
         (summary.seeds, summary.broken.len()),
@@ -38,7 +38,7 @@ fn hold_every_invariant(seeds: Range<u64>) {
     );
 }
 
-/// Seeds in parts that can run beside each other. `allot sim run --seeds` runs more.
+/// Splits the seeds into tests that can run in parallel. `allot sim run --seeds` runs more.
 macro_rules! hold_every_invariant {
     ($($(#[$attribute:meta])* $name:ident: $seeds:expr;)*) => {
         $(#[test]

@@ -1,12 +1,15 @@
-//! Plain amounts from an offer that holds reserved ones, too.
+//! Takes plain amounts from an offer that also contains reserved resources.
 
 use super::{Fixed, Lot, Name, Ranges, Resources, Value};
 
-/// Takes what `asked` asks in plain amounts from `pool`, the most reserved first: what is kept for
-/// a role is of no use to others, so it is used before what is. Volumes, PATH and MOUNT
-/// disks, and revocable resources are only taken where they are named.
+/// Takes the requested plain amounts from `pool`, using the most specifically reserved resources
+/// first.
 ///
-/// `None`, and `pool` is as it was, when it holds too little.
+/// Resources reserved for a role are useless to other roles, so they are used before those that
+/// others could use. Volumes, PATH and MOUNT disks, and revocable resources are taken only if
+/// `asked` names them.
+///
+/// Returns `None` and leaves `pool` unchanged if it holds too little.
 pub fn carve(pool: &mut Resources, asked: &Resources) -> Option<Resources> {
     let mut rest = pool.clone();
     let mut taken = asked.filter(|_, lot| !lot.is_plain());
@@ -36,7 +39,8 @@ pub fn carve(pool: &mut Resources, asked: &Resources) -> Option<Resources> {
     Some(taken)
 }
 
-/// The lots of `name` that can stand in for plain ones, the most reserved first.
+/// The lots of `name` that can substitute for plain resources, the most specifically reserved
+/// first.
 fn lots_of(pool: &Resources, name: &Name) -> Vec<Lot> {
     let usable = |lot: &Lot| lot.disk().is_none() && !lot.is_revocable();
     let mut lots: Vec<Lot> = pool
@@ -48,7 +52,7 @@ fn lots_of(pool: &Resources, name: &Name) -> Vec<Lot> {
     lots
 }
 
-/// What of `held` serves `wanted`; `None` when nothing does.
+/// The part of `held` that satisfies `wanted`, or `None` if that is empty.
 fn part(held: &Value, wanted: &Value) -> Option<Value> {
     let part = match (held, wanted) {
         (Value::Scalar(held), Value::Scalar(wanted)) => Value::Scalar(*held.min(wanted)),

@@ -1,4 +1,4 @@
-//! Amounts in thousandths.
+//! Fixed-point amounts with three decimals.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use std::fmt;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Fixed(u64);
 
-/// Why a number is no amount.
+/// The error for a number that is not a valid amount.
 #[derive(Debug, Clone, Copy, PartialEq, thiserror::Error)]
 #[error(
     "{value} is not a valid amount; it must be between 0 and {max}, and at most three decimals \
@@ -18,12 +18,13 @@ pub struct AmountError {
 }
 
 impl Fixed {
-    /// Nothing.
+    /// Zero.
     pub const ZERO: Self = Self(0);
 
-    /// The largest amount accepted from outside, in whole units: 10^12, a thousand times the
-    /// memory in MiB of the largest machines, and small enough that the sum over a million
-    /// agents cannot overflow.
+    /// The largest amount accepted as input, in whole units: 10^12.
+    ///
+    /// It is a thousand times the memory in MiB of the largest machines, and is meant to keep the
+    /// sum over a million agents from overflowing.
     pub const MAX_UNITS: u64 = 1_000_000_000_000;
 
     /// `units` whole units.
@@ -66,7 +67,7 @@ impl Fixed {
         self.0 / 1000
     }
 
-    /// As the wire writes it.
+    /// The amount in its wire representation.
     #[expect(
         clippy::cast_precision_loss,
         reason = "amounts stay far below 2^53 thousandths"
@@ -87,7 +88,7 @@ impl Fixed {
         Self(self.0.saturating_add(other.0))
     }
 
-    /// No amount at all.
+    /// Whether the amount is zero.
     pub const fn is_zero(self) -> bool {
         self.0 == 0
     }

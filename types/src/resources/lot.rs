@@ -1,8 +1,9 @@
-//! What sets resources apart from plain ones of the same name.
+//! Lots: the metadata that distinguishes resources of the same name.
 //!
-//! One core is like another until it is reserved; one megabyte of disk is like another until a
-//! volume was made of it. Amounts add up within a lot and never across lots (Mesos: `Resource`'s
-//! `reservations`, `disk`, `revocable` and `shared`, compared by `addable` in `resources.cpp`).
+//! Cores are interchangeable until they are reserved, and disk space is interchangeable until a
+//! volume is created from it. Amounts add up within a lot and never across lots (Mesos:
+//! `Resource`'s `reservations`, `disk`, `revocable` and `shared`, compared by `addable` in
+//! `resources.cpp`).
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,37 +12,37 @@ use serde::{Deserialize, Serialize};
 
 use crate::Role;
 
-/// Which resources of a name are meant. The plain lot, [`Lot::PLAIN`], is unreserved, not
-/// revocable, not shared, and no particular disk.
+/// The reservations, disk and flags that distinguish resources of one name. The plain lot,
+/// [`Lot::PLAIN`], is unreserved, not revocable, not shared, and on no particular disk.
 ///
-/// Cheap to clone; ordered, with the plain lot first.
+/// Cheap to clone. Ordered, with the plain lot first.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Lot(Option<Arc<LotInfo>>);
 
-/// What a [`Lot`] says.
+/// The contents of a [`Lot`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct LotInfo {
-    /// The stack of reservations, the first one for the ancestor of all later ones; empty:
-    /// unreserved. Each refines the one before it for a role below.
+    /// The reservation stack, which is empty for unreserved resources. Each entry refines the
+    /// previous one for a descendant role.
     pub reservations: Vec<Reservation>,
-    /// Which disk, and the volume on it.
+    /// The disk source and the volume on it.
     pub disk: Option<Disk>,
-    /// May be taken away at any time.
+    /// Whether the resources may be revoked at any time.
     pub revocable: bool,
-    /// A volume that several tasks may use at once.
+    /// Whether this is a volume that several tasks may use at once.
     pub shared: bool,
 }
 
 /// One reservation of a stack.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Reservation {
-    /// How it was made.
+    /// Whether the reservation is static or dynamic.
     pub kind: ReservationKind,
-    /// For whom; its descendants may use it, too.
+    /// The role that the resources are reserved for. Its descendants may use them too.
     pub role: Role,
-    /// Who made it, when it was a framework or operator with a name.
+    /// The principal of the framework or operator that made the reservation, if it has one.
     pub principal: Option<String>,
-    /// Free-form, in their order; two reservations with different labels are different lots.
+    /// Free-form labels, in order. Reservations with different labels are different lots.
     pub labels: Vec<(String, Option<String>)>,
 }
 
@@ -49,33 +50,33 @@ pub struct Reservation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ReservationKind {
-    /// By the agent's `--resources`; only a restart of the agent changes it.
+    /// Made by the agent's `--resources` flag. It changes only when the agent restarts.
     Static,
-    /// By a RESERVE operation of a framework or operator; UNRESERVE ends it.
+    /// Made by a RESERVE operation of a framework or operator, and released by UNRESERVE.
     Dynamic,
 }
 
-/// Which disk.
+/// The source and the persistent volume of a disk resource.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Disk {
-    /// The device; `None`: the one that holds the agent's work folder.
+    /// The device. `None` is the one that holds the agent's work directory.
     pub source: Option<DiskSource>,
-    /// The volume made of it.
+    /// The persistent volume created on the disk.
     pub volume: Option<PersistentVolume>,
 }
 
-/// A disk beside the one of the agent's work folder.
+/// A disk other than the one that holds the agent's work directory.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DiskSource {
-    /// A folder on a disk that is shared out by amount.
+    /// A directory on a disk, which can be divided by amount.
     Path {
-        /// Where it is mounted.
+        /// The mount point.
         root: String,
     },
-    /// A whole disk: taken entirely or not at all.
+    /// A whole disk, which cannot be divided.
     Mount {
-        /// Where it is mounted.
+        /// The mount point.
         root: String,
     },
 }
@@ -102,16 +103,16 @@ impl DiskSource {
 pub struct PersistentVolume {
     /// Unique per role on its agent.
     pub id: String,
-    /// Who made it.
+    /// The principal that created the volume.
     pub principal: Option<String>,
-    /// Where tasks find it, relative to the sandbox unless absolute.
+    /// The path at which tasks see the volume, relative to the sandbox unless absolute.
     pub container_path: String,
-    /// Tasks may not write to it.
+    /// Whether the volume is read-only for tasks.
     pub read_only: bool,
 }
 
 impl Lot {
-    /// Unreserved and nothing special.
+    /// The lot with no reservation, disk or flags.
     pub const PLAIN: Self = Self(None);
 
     /// The lot that `info` describes.
@@ -123,7 +124,7 @@ impl Lot {
         }
     }
 
-    /// Reserved for `role` by the agent itself, as `cpus(role):4` in `--resources` says.
+    /// The lot that is statically reserved for `role`, as by `cpus(role):4` in `--resources`.
     pub fn reserved_statically(role: Role) -> Self {
         Self::new(LotInfo {
             reservations: vec![Reservation {
@@ -136,17 +137,17 @@ impl Lot {
         })
     }
 
-    /// Unreserved and nothing special.
+    /// Whether the lot has no reservation, disk or flags.
     pub fn is_plain(&self) -> bool {
         self.0.is_none()
     }
 
-    /// What sets it apart; `None` for the plain lot.
+    /// The lot's contents, or `None` for the plain lot.
     pub fn info(&self) -> Option<&LotInfo> {
         self.0.as_deref()
     }
 
-    /// The same with some of it changed.
+    /// Returns a copy with `change` applied.
     #[must_use]
     pub fn with(&self, change: impl FnOnce(&mut LotInfo)) -> Self {
         let mut info = self.info().cloned().unwrap_or_default();
@@ -159,30 +160,29 @@ impl Lot {
         self.info().map_or(&[], |info| &info.reservations)
     }
 
-    /// For whom it is reserved: the role of the innermost reservation.
+    /// The role of the innermost reservation.
     pub fn reserved_for(&self) -> Option<&Role> {
         self.reservations().last().map(|r| &r.role)
     }
 
-    /// Whether a framework in `role` may have it: it is unreserved, or reserved for that role or
-    /// an ancestor of it.
+    /// Whether the lot can be allocated to `role`: it is unreserved, or reserved for that role or
+    /// one of its ancestors.
     pub fn is_open_to(&self, role: &Role) -> bool {
         self.reserved_for()
             .is_none_or(|owner| owner == role || owner.is_ancestor_of(role))
     }
 
-    /// May be taken away at any time.
+    /// Whether the resources may be revoked at any time.
     pub fn is_revocable(&self) -> bool {
         self.info().is_some_and(|info| info.revocable)
     }
 
-    /// Several tasks may use it at once.
+    /// Whether several tasks may use the resources at once.
     pub fn is_shared(&self) -> bool {
         self.info().is_some_and(|info| info.shared)
     }
 
-    /// What it was before anybody reserved it at run time or made a volume of it: what the agent's
-    /// own settings say.
+    /// The lot as the agent's configuration declares it, without dynamic reservations and volumes.
     #[must_use]
     pub fn declared(&self) -> Self {
         let Some(info) = self.info() else {
@@ -199,7 +199,7 @@ impl Lot {
         Self::new(info)
     }
 
-    /// Without its volume: what the volume was made of.
+    /// The lot without its volume: the disk that the volume was created from.
     #[must_use]
     pub fn without_volume(&self) -> Self {
         self.with(|info| {
@@ -211,22 +211,22 @@ impl Lot {
         })
     }
 
-    /// Which disk, when it is not plain disk.
+    /// The disk information, unless this is plain disk.
     pub fn disk(&self) -> Option<&Disk> {
         self.info()?.disk.as_ref()
     }
 
-    /// The PATH or MOUNT disk that it is on. Only persistent volumes can use such a disk.
+    /// The lot's PATH or MOUNT disk. Only persistent volumes can use such a disk.
     pub fn disk_source(&self) -> Option<&DiskSource> {
         self.disk()?.source.as_ref()
     }
 
-    /// The persistent volume it is.
+    /// The persistent volume, if the lot is one.
     pub fn volume(&self) -> Option<&PersistentVolume> {
         self.disk()?.volume.as_ref()
     }
 
-    /// Whether it is given entirely or not at all: persistent volumes and whole disks.
+    /// Whether the lot is indivisible, as persistent volumes and MOUNT disks are.
     pub fn is_unchoppable(&self) -> bool {
         self.disk().is_some_and(|disk| {
             disk.volume.is_some() || matches!(disk.source, Some(DiskSource::Mount { .. }))
@@ -235,8 +235,8 @@ impl Lot {
 }
 
 impl fmt::Display for Lot {
-    /// What follows the name in Mesos' text form: `(web)`, `(eng/web)[data:/mnt]`, `{REV}`;
-    /// nothing for the plain lot.
+    /// The suffix after the name in Mesos' text form: `(web)`, `(eng/web)[data:/mnt]`, `{REV}`.
+    /// Empty for the plain lot.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(info) = self.info() else {
             return Ok(());

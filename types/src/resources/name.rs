@@ -1,4 +1,4 @@
-//! Names of kinds of resources.
+//! Resource names.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -24,7 +24,7 @@ impl Name {
         &self.0
     }
 
-    /// The unit that people expect after a quantity, with a leading space; empty for custom names.
+    /// The unit to print after a quantity, with a leading space. Empty for custom names.
     pub fn unit(&self) -> &'static str {
         match self.as_str() {
             "mem" | "disk" => " MiB",

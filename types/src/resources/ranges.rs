@@ -2,15 +2,15 @@
 
 use std::fmt;
 
-/// A set of numbers kept as sorted, disjoint, non-adjacent ranges with both ends included.
+/// A set of numbers, stored as sorted, disjoint, non-adjacent inclusive ranges.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Ranges(Vec<(u64, u64)>);
 
 impl Ranges {
-    /// No number.
+    /// The empty set.
     pub const EMPTY: Self = Self(Vec::new());
 
-    /// Sorts and joins; ranges whose end lies before their begin hold nothing.
+    /// Sorts and merges ranges. A range whose end is below its start is ignored.
     pub fn new(ranges: impl IntoIterator<Item = (u64, u64)>) -> Self {
         let mut sorted: Vec<(u64, u64)> = ranges.into_iter().filter(|(b, e)| b <= e).collect();
         sorted.sort_unstable();
@@ -34,19 +34,19 @@ impl Ranges {
         self.0.iter().flat_map(|(b, e)| *b..=*e)
     }
 
-    /// How many numbers; saturates.
+    /// The number of elements, saturating on overflow.
     pub fn count(&self) -> u64 {
         self.0.iter().fold(0, |sum, (b, e)| {
             sum.saturating_add((e - b).saturating_add(1))
         })
     }
 
-    /// No number at all.
+    /// Whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whether every number of `other` is here.
+    /// Whether `other` is a subset of this set.
     pub fn contains(&self, other: &Self) -> bool {
         let mut mine = self.0.iter();
         let mut current = mine.next();
@@ -58,13 +58,13 @@ impl Ranges {
         })
     }
 
-    /// The numbers of either.
+    /// The numbers that are in either set.
     #[must_use]
     pub fn union(&self, other: &Self) -> Self {
         Self::new(self.iter().chain(other.iter()))
     }
 
-    /// The numbers that are here and not in `other`.
+    /// The numbers that are in this set and not in `other`.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Self {
         let mut kept = Vec::with_capacity(self.0.len() + other.0.len());

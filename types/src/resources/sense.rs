@@ -1,11 +1,11 @@
-//! What of a bundle no machine has, however well it is written: most likely something else was
-//! meant, and an agent that took it would offer nothing of the kind.
+//! Sanity checks for resources that parse but that no machine can have. They are most likely typos,
+//! and an agent that accepted them would not offer the intended resource.
 
 use super::{Fixed, Name, Resources, Value};
 
 const PORT_MAX: u64 = 65_535;
 
-/// How people call what has a name here.
+/// Common wrong names for the standard resources.
 const ALIASES: [(&str, &[&str]); 5] = [
     (
         "cpus",
@@ -18,18 +18,18 @@ const ALIASES: [(&str, &[&str]); 5] = [
 ];
 
 impl Resources {
-    /// Looks for kinds that are misspelt and for amounts and ports that cannot be. Kinds of one's
-    /// own are left alone.
+    /// Checks for misspelled standard names and for impossible amounts and ports. Custom resources
+    /// are not checked.
     ///
     /// # Errors
-    /// What is wrong and what was meant, as a sentence.
+    /// A sentence that describes the problem and the likely fix.
     pub fn check(&self) -> Result<(), String> {
         self.iter()
             .try_for_each(|(name, _, value)| check(name, value))
     }
 }
 
-/// The same of one kind.
+/// Checks one resource.
 pub(super) fn check(name: &Name, value: &Value) -> Result<(), String> {
     let known = name.as_str();
     if let Some(meant) = meant(known) {
@@ -60,8 +60,8 @@ pub(super) fn check(name: &Name, value: &Value) -> Result<(), String> {
     }
 }
 
-/// The kind that somebody means who writes `name`; `None` for the kinds themselves and those of
-/// one's own.
+/// The standard name that `name` is probably a mistake for. `None` for the standard names
+/// themselves and for custom names.
 fn meant(name: &str) -> Option<&'static str> {
     let lower = name.trim().to_ascii_lowercase();
     let known = ALIASES.iter().find(|(known, aliases)| {
@@ -72,7 +72,7 @@ fn meant(name: &str) -> Option<&'static str> {
         .filter(|known| *known != name)
 }
 
-/// Whether two letters beside each other changed places, or one came twice.
+/// Whether `typed` is `meant` with two adjacent letters swapped or one letter doubled.
 fn is_slip(typed: &str, meant: &str) -> bool {
     let letters: Vec<char> = meant.chars().collect();
     (0..letters.len()).any(|at| {

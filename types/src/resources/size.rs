@@ -1,4 +1,4 @@
-//! Sizes as people write them: `512m`, `16g`, `1.5 GiB`.
+//! Human-readable sizes: `512m`, `16g`, `1.5 GiB`.
 
 /// The unit suffixes of one input format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,8 +7,8 @@ use super::{Fixed, Lot, Name, Ranges, Resources, Value, bytes, sense};
 use crate::Role;
 
 impl fmt::Display for Resources {
-    /// `cpus:1.5; cpus(web):2; ports:[31000-31004]`, as Mesos' `--resources` flag reads it, with
-    /// what is special of a lot behind its name; `nothing` when empty.
+    /// Formats as `cpus:1.5; cpus(web):2; ports:[31000-31004]`, the syntax of Mesos' `--resources`
+    /// flag, with each lot's suffix after the name. Empty resources are `nothing`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_empty() {
             return f.write_str("nothing");
@@ -27,7 +27,7 @@ impl fmt::Debug for Resources {
     }
 }
 
-/// Why a text describes no resources.
+/// The error for text that is not a valid resource list.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "invalid resource {part:?}: {reason}; write for example `cpus:4; mem:16g; disk:10240; \
@@ -41,9 +41,10 @@ pub struct ParseError {
 impl FromStr for Resources {
     type Err = ParseError;
 
-    /// Reads the text form of Mesos' `--resources` flag; `name(role)` is a static reservation, and
-    /// `(*)` none. Memory and disk count MiB unless a unit stands behind the number
-    /// ([`bytes`]).
+    /// Parses the syntax of Mesos' `--resources` flag.
+    ///
+    /// `name(role)` is a static reservation, and `(*)` means unreserved. Memory and disk are in MiB
+    /// unless the number has a unit ([`bytes`]).
     fn from_str(text: &str) -> Result<Self, ParseError> {
         let mut resources = Self::EMPTY;
         for part in text

@@ -1,4 +1,4 @@
-//! One kind's quantity.
+//! The value of one resource.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -7,15 +7,15 @@ use serde::{Deserialize, Serialize};
 
 use super::{Fixed, Ranges};
 
-/// One kind's quantity.
+/// The value of one resource: a scalar, ranges or a set.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Value {
     /// An amount, such as cores or MiB.
     Scalar(Fixed),
-    /// Numbers, such as ports.
+    /// Ranges of numbers, such as ports.
     Ranges(Ranges),
-    /// Named things.
+    /// A set of names.
     Set(BTreeSet<String>),
 }
 
@@ -28,7 +28,7 @@ impl Value {
         }
     }
 
-    /// Adds a value of the same type; of another nothing.
+    /// Adds a value of the same type. A value of another type is ignored.
     pub(super) fn add(&mut self, more: &Self) {
         match (self, more) {
             (Self::Scalar(mine), Self::Scalar(more)) => *mine = mine.saturating_add(*more),
@@ -38,7 +38,7 @@ impl Value {
         }
     }
 
-    /// Takes a value of the same type away; of another nothing.
+    /// Subtracts a value of the same type. A value of another type is ignored.
     pub(super) fn subtract(&mut self, less: &Self) {
         match (self, less) {
             (Self::Scalar(mine), Self::Scalar(less)) => *mine = mine.saturating_sub(*less),

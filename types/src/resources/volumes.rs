@@ -1,16 +1,17 @@
-//! What stays the same while resources are reserved and volumes are made of them.
+//! Operations on resources for dynamic reservations and persistent volumes, which change lots but
+//! not amounts.
 
 use super::{Lot, PersistentVolume, Reservation, ReservationKind, Resources};
 use crate::Role;
 
 impl Resources {
-    /// The part of shared volumes, of which every user holds a copy.
+    /// The shared volumes. Every user of such a volume holds a copy of it.
     #[must_use]
     pub fn shared(&self) -> Self {
         self.filter(|_, lot| lot.is_shared())
     }
 
-    /// The part that only one can hold at a time.
+    /// The resources that have only one holder at a time.
     #[must_use]
     pub fn unshared(&self) -> Self {
         self.filter(|_, lot| !lot.is_shared())
@@ -22,18 +23,17 @@ impl Resources {
             .filter_map(|(_, lot, _)| Some((lot, lot.volume()?)))
     }
 
-    /// The same amounts as the agent's own settings declare them: reservations and volumes made
-    /// at run time undone.
+    /// The same amounts as the agent's configuration declares them, without dynamic reservations
+    /// and volumes.
     #[must_use]
     pub fn declared(&self) -> Self {
         self.relotted(Lot::declared)
     }
 
-    /// What `declared` becomes when everything of `self` that was reserved or made a volume at run
-    /// time is done again.
+    /// Applies the dynamic reservations and volumes of `self` to `declared`.
     ///
     /// # Errors
-    /// What is lacking: the settings declare less now.
+    /// The missing resources, if the configuration now declares too little.
     pub fn reapplied_to(&self, declared: &Self) -> Result<Self, Self> {
         let mut total = declared.clone();
         let mut lacking = Self::EMPTY;
@@ -57,9 +57,10 @@ impl Resources {
         }
     }
 
-    /// The same with one more dynamic reservation upon each: for `role`, by `principal`. This is
-    /// what RESERVE makes of them; upon what is reserved already it refines, and `role` must then
-    /// be below.
+    /// Adds a dynamic reservation for `role` by `principal` to each resource, as RESERVE does.
+    ///
+    /// For resources that are already reserved this is a refinement, and `role` must be a
+    /// descendant of their role.
     #[must_use]
     pub fn reserved(&self, role: &Role, principal: Option<&str>) -> Self {
         self.relotted(|lot| {
@@ -74,8 +75,8 @@ impl Resources {
         })
     }
 
-    /// The same as a persistent volume, writable and for one user at a time, that tasks find
-    /// under `container_path`. This is what CREATE makes of reserved disk.
+    /// Converts the resources to a writable, unshared persistent volume at `container_path`, as
+    /// CREATE does with reserved disk.
     #[must_use]
     pub fn as_volume(&self, id: &str, container_path: &str, principal: Option<&str>) -> Self {
         self.relotted(|lot| {
@@ -90,7 +91,7 @@ impl Resources {
         })
     }
 
-    /// The same amounts in other lots.
+    /// Maps each lot through `lot_of`, keeping the amounts.
     #[must_use]
     pub fn relotted(&self, lot_of: impl Fn(&Lot) -> Lot) -> Self {
         let mut sum = Self::EMPTY;
@@ -100,9 +101,11 @@ impl Resources {
         sum
     }
 
-    /// The same with each volume in the lot under which `there` has it: users may mount a volume
-    /// under a path of their own, which does not make it another volume (Mesos compares volumes
-    /// without `DiskInfo.volume`).
+    /// Replaces the lot of each volume with the lot that the same volume has in the given
+    /// resources.
+    ///
+    /// A user may mount a volume at a path of their own, and it remains the same volume (Mesos
+    /// compares volumes without `DiskInfo.volume`).
     #[must_use]
     pub fn naming_volumes_of(&self, there: &Self) -> Self {
         if self.volumes().next().is_none() {

@@ -1,4 +1,4 @@
-//! Makes sockets, routes and rules agree with the table, and reports what fails. Blocks.
+//! Applies the table to the host's sockets, routes and rules, and reports failures. Blocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -17,10 +17,10 @@ use crate::kernel::{Balancer, Changes, Closed, Frame, Member, Netfilter};
 use crate::networks::{Agent, lock};
 use crate::subnet::Subnet;
 
-/// The most problems in a report.
+/// The maximum number of problems in a report.
 const PROBLEMS_MAX: usize = 16;
 
-/// A part that can have one problem.
+/// A component of the cluster network, which can have one problem at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Part {
     Subnet,
@@ -31,7 +31,7 @@ pub(super) enum Part {
     Journal,
 }
 
-/// What exists on the host.
+/// The state that is installed on the host.
 #[derive(Debug)]
 pub(super) struct Installed {
     pub(super) journal: Journal,
@@ -40,7 +40,7 @@ pub(super) struct Installed {
     pub(super) subnet: Option<Subnet>,
     pub(super) routing: Routing,
     pub(super) dns: Option<Server>,
-    /// Of the balancer's table; `None` if it must be replaced.
+    /// The fixed part of the balancer's table, or `None` if the table must be replaced.
     pub(super) frame: Option<Frame>,
     balancer: Balancer,
     trusted: BTreeSet<Ipv4Addr>,
@@ -170,7 +170,7 @@ impl Installed {
         self.note(Part::Firewall, problem);
     }
 
-    /// Finds out what a change of the host's firewall has removed or blocked.
+    /// Detects rules that a change of the host's firewall has removed or blocked.
     pub(super) fn inspect(&mut self, agent: &Agent) {
         if self.frame.is_some() && self.netfilter.has_balancer(&agent.names) == Ok(false) {
             info!("the nftables rules of the load balancer were removed; recreating them");
@@ -234,7 +234,7 @@ fn balance(
     Ok(())
 }
 
-/// Packets of containers cannot be sent to loopback, so the gateway stands for it.
+/// Containers' packets cannot be sent to loopback, so the gateway's address replaces it.
 fn for_kernel(socket: SocketAddrV4, own: Subnet) -> SocketAddrV4 {
     match socket.ip().is_loopback() {
         true => SocketAddrV4::new(own.at(1), socket.port()),
@@ -254,7 +254,7 @@ fn changes(host: &Installed, table: &Table, own: Subnet, all: &BTreeSet<Frontend
                 protocol,
                 port,
             } => {
-                // A port that another program holds stays that program's.
+                // A port that another program holds is not redirected.
                 let is_bound = host.listeners.is_bound(frontend);
                 let member = Member::Port(protocol, port);
                 changes.members.push((member, is_bound));

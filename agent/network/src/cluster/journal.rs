@@ -17,7 +17,7 @@ const FILE: &str = "endpoints";
 /// The file is rewritten when it has doubled, but not below this size.
 const COMPACT_MIN: usize = 1 << 20;
 
-/// Reads the table. An update that was cut off is ignored.
+/// Reads the table. A truncated update is ignored.
 pub(super) fn read(folder: &Path) -> Table {
     let mut table = Table::default();
     let bytes = fs::read(folder.join(FILE)).unwrap_or_default();
@@ -41,11 +41,11 @@ pub(super) fn encode(updates: &[NetworkUpdate]) -> Vec<u8> {
         .collect()
 }
 
-/// The file while it is being written.
+/// The writer of the file.
 #[derive(Debug)]
 pub(super) struct Journal {
     path: PathBuf,
-    /// With the number of bytes that may still be appended.
+    /// The open file, with the number of bytes that may still be appended.
     open: Option<(File, usize)>,
 }
 
@@ -79,7 +79,7 @@ impl Journal {
 
     pub(super) fn remove(&mut self) {
         self.open = None;
-        // Most often there is none.
+        // Usually the file does not exist.
         let _ = fs::remove_file(&self.path);
     }
 }

@@ -1,8 +1,8 @@
-//! The agent's part in the cluster network: the master's endpoint table becomes routes, load
+//! The agent's part of the cluster network: the master's endpoint table becomes routes, load
 //! balancer rules and DNS answers.
 //!
-//! - `table`: the rows, and the backends that follow from them; pure. `journal`: its copy on disk.
-//! - `install`: makes the host agree with it, through `routes` and `published`.
+//! - `table`: the rows and the backends derived from them; pure. `journal`: its copy on disk.
+//! - `install`: applies the table to the host, through `routes` and `published`.
 //! - `dns`: the name server, with the zones of `names`. `probe`: checks the tunnel.
 
 mod dns;
@@ -38,19 +38,20 @@ use crate::request::ClusterSettings;
 use crate::store::Store;
 use crate::subnet::Subnet;
 
-/// How often peers are probed and what failed is tried again.
+/// How often peers are probed and failed steps are retried.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a container waits for the master to assign a subnet. An older master never does.
 const ASSIGNMENT_PATIENCE: Duration = Duration::from_secs(2);
 
-/// What new containers get.
+/// The DNS server and MTU for new containers.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Offer {
     pub(crate) resolver: Option<Ipv4Addr>,
     pub(crate) mtu: Option<u32>,
 }
 
-/// Lock `installed` before `table`, and both before the agent's books.
+/// The agent's cluster network state. Lock `installed` before `table`, and both before the agent's
+/// assignments.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     settings: ClusterSettings,
@@ -62,12 +63,12 @@ pub(crate) struct Cluster {
     /// A framework has declared services.
     has_zones: AtomicBool,
     pub(crate) report: watch::Sender<NetworkReport>,
-    /// `None` until the master has answered; then the subnet that it has set aside, if any.
+    /// `None` until the master has responded; then the subnet that it assigned, if any.
     assigned: watch::Sender<Option<Option<Subnet>>>,
 }
 
 impl Cluster {
-    /// Begins with the table that an earlier agent of this boot has left. Blocks.
+    /// Starts from the table that an earlier agent left during this boot. Blocks.
     pub(crate) fn open(settings: ClusterSettings, store: &Store, pool: Subnet) -> Self {
         let folder = store.folder();
         let table = journal::read(folder);
@@ -110,7 +111,7 @@ impl Cluster {
         self.settings.is_root && (self.settings.address.is_some() || has_zones)
     }
 
-    /// Its end of the tunnel.
+    /// The agent's tunnel endpoint address.
     fn address(&self) -> Option<Ipv4Addr> {
         self.settings.address.filter(|own| !own.is_loopback())
     }
@@ -119,7 +120,7 @@ impl Cluster {
         *lock(&self.offer)
     }
 
-    /// The subnet that the master has set aside.
+    /// The subnet that the master assigned.
     pub(crate) fn assigned(&self) -> Option<Subnet> {
         self.assigned.borrow().flatten()
     }
@@ -131,7 +132,7 @@ impl Cluster {
             .filter(|own| assigned.is_none_or(|assigned| assigned == Some(*own)))
     }
 
-    /// Waits until the master could have answered, where subnets must differ between hosts.
+    /// Waits for the master's assignment, up to a timeout, if subnets must differ between hosts.
     pub(crate) async fn await_assignment(&self) {
         if self.address().is_some() {
             let mut assigned = self.assigned.subscribe();
@@ -199,7 +200,7 @@ impl Cluster {
         self.record(host, &[], &table);
     }
 
-    /// Follows a change among the agent's closed containers. Blocks.
+    /// Applies a change of the agent's closed containers. Blocks.
     pub(crate) fn close(&self, agent: &Agent) -> Result<(), KernelNetworkError> {
         let (host, table) = (&mut *lock(&self.installed), self.table());
         if host.has_left {
@@ -220,7 +221,7 @@ impl Cluster {
         self.install(agent, host, &table, &Touched::default());
     }
 
-    /// Tries again what has failed. Blocks.
+    /// Retries failed steps. Blocks.
     fn retry(&self, agent: &Arc<Agent>) {
         let (host, table) = (&mut *lock(&self.installed), self.table());
         let has_lost_tunnel =
@@ -233,7 +234,7 @@ impl Cluster {
         self.install(agent, host, &table, &touched);
     }
 
-    /// Stops serving for good. The caller removes the links and tables. Blocks.
+    /// Stops serving permanently. The caller removes the links and tables. Blocks.
     pub(crate) fn leave(&self) {
         let host = &mut *lock(&self.installed);
         host.has_left = true;
@@ -264,7 +265,7 @@ impl dns::Source for Weak<Agent> {
 }
 
 impl Agent {
-    /// Does something that blocks with the cluster network, if the agent takes part in it.
+    /// Runs blocking `work` on the cluster network, if the agent takes part in it.
     pub(crate) async fn with_cluster<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Cluster, &Arc<Self>) -> T + Send + 'static,
@@ -282,7 +283,7 @@ impl Agent {
         self.join().await;
     }
 
-    /// Creates the gateway of an agent that needs no container for that.
+    /// Creates the gateway if the agent needs one even without containers.
     pub(crate) async fn join(self: &Arc<Self>) {
         let is_due = |own: &Cluster| own.is_eager() && own.assigned().is_some();
         if self.range.initialized() || !self.cluster.as_ref().is_some_and(is_due) {

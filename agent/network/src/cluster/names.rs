@@ -22,7 +22,7 @@ pub(super) fn is_built_in(name: &str) -> bool {
 pub(super) struct Parents(BTreeMap<String, usize>);
 
 impl Parents {
-    /// Counts one use of a name more or less.
+    /// Increments or decrements the counts of a name's parents.
     pub(super) fn set(&mut self, name: &str, is_present: bool) {
         if is_built_in(name) {
             return;

@@ -13,9 +13,9 @@ use crate::kernel::Tunnel;
 use crate::subnet::Subnet;
 
 const PATIENCE: Duration = Duration::from_secs(1);
-/// Peers that are probed in one round: those in turn, and as many of those that failed.
+/// The number of peers probed per round in rotation, plus up to as many that failed earlier.
 const PER_ROUND: usize = 4;
-/// Failures in a row that make a problem.
+/// The number of consecutive failures that is reported as a problem.
 const FAILURES_MIN: u32 = 3;
 /// The IP and UDP headers.
 const HEADERS: usize = 28;
@@ -30,7 +30,7 @@ enum Failure {
 #[derive(Debug, Default)]
 pub(super) struct Prober {
     turn: usize,
-    /// With the number of failures in a row.
+    /// Failing peers, with the number of consecutive failures.
     failing: BTreeMap<Subnet, (Failure, u32)>,
 }
 

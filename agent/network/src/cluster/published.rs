@@ -18,7 +18,7 @@ pub(super) struct Listeners {
 }
 
 impl Listeners {
-    /// Makes the sockets of these frontends agree with the table.
+    /// Updates the sockets of these frontends to match the table.
     pub(super) fn update<'a>(&mut self, table: &Table, all: impl Iterator<Item = &'a Frontend>) {
         for &frontend in all {
             let Frontend::Published {

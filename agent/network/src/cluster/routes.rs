@@ -1,4 +1,4 @@
-//! Keeps the tunnel and the host's routes as the table says. Blocks.
+//! Keeps the tunnel and the host's routes consistent with the table. Blocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -13,12 +13,12 @@ use crate::subnet::Subnet;
 
 /// Describes the tunnel that exists, so that the next agent can keep it.
 const FILE: &str = "tunnel";
-/// A wider route, such as a VPN's 10.0.0.0/8, counts as a default route does.
+/// A wider route, such as a VPN's 10.0.0.0/8, is treated like a default route.
 const OVERLAP_LENGTH_MIN: u8 = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct Routing {
-    /// With its MTU.
+    /// The tunnel and its MTU.
     pub(super) tunnel: Option<(Tunnel, u32)>,
     /// The host address of each subnet that is routed through the tunnel.
     pub(super) peers: BTreeMap<Subnet, Ipv4Addr>,

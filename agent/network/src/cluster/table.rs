@@ -15,7 +15,7 @@ use super::names::Parents;
 use crate::request::Protocol;
 use crate::subnet::Subnet;
 
-/// What clients connect to.
+/// An address that clients connect to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Frontend {
     /// A virtual IP, with the client's port passed on.
@@ -76,7 +76,7 @@ pub(super) fn range(subnet: Subnet) -> Ipv4Range {
     }
 }
 
-/// The keys of the rows that have a value.
+/// A secondary index from a value to the keys of the rows that have it.
 #[derive(Debug)]
 pub(super) struct Index<K>(BTreeMap<K, BTreeSet<String>>);
 
@@ -111,7 +111,7 @@ impl<K: Ord> Index<K> {
     }
 }
 
-/// What updates may have changed.
+/// The parts of the table that updates may have changed.
 #[derive(Debug, Default)]
 pub(super) struct Touched {
     pub(super) frontends: BTreeSet<Frontend>,

@@ -1,4 +1,4 @@
-//! What an operator says about a network.
+//! The operator's CNI network configurations.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 
 use crate::error::{CniConfigError, CniError, CniParseError};
 
-/// A network and the plugins that make it, in their order.
+/// A network and its plugins, in order.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Config {
     pub(crate) name: String,
@@ -30,14 +30,14 @@ impl Config {
 impl FromStr for Config {
     type Err = CniParseError;
 
-    /// Of a list of plugins, or of a single one in the older form.
+    /// Parses a plugin list, or a single plugin in the older format.
     fn from_str(text: &str) -> Result<Self, CniParseError> {
         let whole: Map<String, Value> =
             serde_json::from_str(text).map_err(CniParseError::NotAnObject)?;
         let word = |name: &str| whole.get(name).and_then(Value::as_str).map(str::to_owned);
         let name = word("name").filter(|name| !name.is_empty());
         let name = name.ok_or(CniParseError::NoName)?;
-        // Configurations without a version are older than the word.
+        // Configurations without a version predate the `cniVersion` field.
         let version = word("cniVersion").unwrap_or_else(|| "0.1.0".to_owned());
         let plugins = match whole.get("plugins") {
             None => vec![whole],
@@ -60,16 +60,16 @@ impl FromStr for Config {
     }
 }
 
-/// All that an operator's folder has.
+/// The contents of the operator's configuration directory.
 #[derive(Debug, Default)]
 pub(crate) struct Folder {
     pub(crate) networks: BTreeMap<String, Config>,
-    /// Files that say nothing usable, and why.
+    /// Unusable files, each with the reason.
     pub(crate) wrong: Vec<CniConfigError>,
 }
 
 impl Folder {
-    /// What can be asked for, with the built-in networks first.
+    /// The names of the available networks, with the built-in ones first.
     pub(crate) fn names(&self) -> Vec<String> {
         let own = ["bridge", "none", "host"].map(str::to_owned);
         own.into_iter()
@@ -77,10 +77,11 @@ impl Folder {
             .collect()
     }
 
-    /// The network of that name.
+    /// The network with this name.
     ///
     /// # Errors
-    /// What there is instead, and which files might have had it.
+    /// A message that lists the available networks, and the invalid files that might have defined
+    /// this one.
     pub(crate) fn take(mut self, name: &str) -> Result<Config, CniError> {
         if let Some(config) = self.networks.remove(name) {
             return Ok(config);
@@ -92,8 +93,8 @@ impl Folder {
         })
     }
 
-    /// Read whenever it is needed, so that a new file counts at once. Of two files with one name
-    /// the first in the order of file names counts, as with other runtimes.
+    /// Reads the directory on every use, so that new files apply immediately. If two files define
+    /// the same network, the first by file name wins, as in other runtimes.
     pub(crate) fn read(folder: &Path) -> Self {
         let mut read = Self::default();
         let entries = match std::fs::read_dir(folder) {

@@ -1,11 +1,11 @@
-//! Networks that the operator brings: configurations and plugins of the Container Network
-//! Interface, specification 1.0.
+//! Operator-provided networks: configurations and plugins of the Container Network Interface,
+//! specification 1.0.
 //!
-//! - [`config`]: what stands in the operator's folder.
-//! - [`plugin`]: one call of one plugin; [`orphans`]: those that nobody waits for any more.
+//! - [`config`]: the files in the operator's directory.
+//! - [`plugin`]: one invocation of one plugin. [`orphans`]: plugins that outlived their agent.
 //!
-//! A container's [`Attachment`] is written down before its first plugin runs and forgotten after
-//! its last one has cleaned up, so nothing that plugins keep outlives its container for long.
+//! A container's [`Attachment`] is persisted before its first plugin runs and deleted after its
+//! last one has cleaned up, so plugin state does not outlive its container for long.
 
 mod config;
 mod orphans;
@@ -28,19 +28,22 @@ use crate::request::{Dns, PortMapping, Request};
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Attachment {
     config: Config,
-    /// What plugins with the fitting capability are told.
+    /// Passed to plugins that have the matching capability.
     runtime: Map<String, Value>,
-    /// What all of them may read.
+    /// Passed to all plugins.
     args: Value,
-    /// The last plugin's answer, once all have worked.
+    /// The last plugin's result, once all have succeeded.
     result: Option<Value>,
-    /// Whether a plugin leads the machine's ports to the container.
+    /// Whether a plugin forwards the host's ports to the container.
     pub(crate) publishes: bool,
 }
 
 impl Attachment {
+    /// Prepares an attachment, checking up front that all plugins exist so that it does not fail
+    /// midway.
+    ///
     /// # Errors
-    /// A sentence, when a plugin is not in any of `folders`: better now than half-way.
+    /// A plugin is in none of the plugin directories.
     pub(crate) fn plan(
         config: Config,
         request: &Request,
@@ -56,7 +59,7 @@ impl Attachment {
         let mut runtime = Map::new();
         runtime.insert("portMappings".to_owned(), port_mappings(&request.ports));
         if let Some(hostname) = &request.hostname {
-            // For plugins that answer questions for names.
+            // For plugins that serve DNS.
             let aliases = json!({&config.name: [hostname]});
             runtime.insert("aliases".to_owned(), aliases);
         }
@@ -69,10 +72,10 @@ impl Attachment {
         }
     }
 
-    /// Has the plugins connect the namespace, one after the other.
+    /// Runs the plugins in order to connect the namespace.
     ///
     /// # Errors
-    /// A sentence. [`Attachment::remove`] must follow.
+    /// A plugin failed. [`Attachment::remove`] must be called afterwards.
     pub(crate) async fn add(
         &mut self,
         container: &str,
@@ -94,10 +97,10 @@ impl Attachment {
         Ok(())
     }
 
-    /// Has them take back what they did, the last one first. All are called, whatever one says.
+    /// Runs the plugins in reverse order to undo the attachment. All are called even if one fails.
     ///
     /// # Errors
-    /// The first complaint; the call may be repeated.
+    /// The first failure. The call may be retried.
     pub(crate) async fn remove(
         &self,
         container: &str,
@@ -105,7 +108,8 @@ impl Attachment {
         folders: &[PathBuf],
     ) -> Result<(), CniError> {
         if self.result.is_none() {
-            // The last agent may have been killed while plugins were at work, and they are not.
+            // The previous agent may have been killed while plugins were running, and they may have
+            // survived it.
             orphans::end(container).await;
         }
         let mut outcome = Ok(());
@@ -139,7 +143,7 @@ impl Attachment {
         let result = self.result.as_ref().unwrap_or(&Value::Null);
         let new = result["ips"].as_array().into_iter().flatten();
         let new = new.map(|ip| &ip["address"]);
-        // Until version 0.2.0 there was one of each kind.
+        // Up to version 0.2.0, a result had one address per IP version.
         let old = ["ip4", "ip6"].into_iter().map(|kind| &result[kind]["ip"]);
         new.chain(old).filter_map(address_of).collect()
     }
@@ -156,7 +160,7 @@ impl Attachment {
         all.find_map(address_of)
     }
 
-    /// What the plugins want the container to ask for names, if they want anything.
+    /// The DNS configuration that the plugins returned, if any.
     pub(crate) fn dns(&self) -> Option<Dns> {
         let dns = &self.result.as_ref()?["dns"];
         let words = |name: &str| -> Vec<String> {
@@ -177,7 +181,7 @@ impl Attachment {
     }
 }
 
-/// Of `192.0.2.7/24` or `192.0.2.7`.
+/// Parses the address in `192.0.2.7/24` or `192.0.2.7`.
 fn address_of(text: &Value) -> Option<IpAddr> {
     let text = text.as_str()?;
     let address = text.split_once('/').map_or(text, |(address, _)| address);
@@ -199,7 +203,7 @@ fn port_mappings(ports: &[PortMapping]) -> Value {
     ports.iter().map(mapping).collect()
 }
 
-/// Where Mesos' plugins look for what the framework said.
+/// The framework's network info, in the place where Mesos' plugins expect it.
 fn mesos_args(network: &str, request: &Request) -> Value {
     let label = |(key, value): (&String, &String)| json!({"key": key, "value": value});
     let labels: Vec<Value> = request.labels.iter().map(label).collect();

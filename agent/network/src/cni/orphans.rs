@@ -1,16 +1,17 @@
-//! Plugins that go on after their agent was killed, and would do things after they were undone.
+//! Plugins that keep running after their agent was killed, and could change a network after its
+//! removal.
 
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-/// Ends all that work for a container, whose name every plugin has in its environment and hands on
-/// to those that it calls.
+/// Kills all plugins running for a container. Every plugin has the container's name in its
+/// environment, and passes it to the plugins that it calls.
 pub(super) async fn end(container: &str) {
     const TRIES: u32 = 100;
     const PAUSE: Duration = Duration::from_millis(10);
-    // One look is not enough: a process that just becomes another program shows no environment.
+    // One scan is not enough: a process in the middle of `exec` shows no environment.
     const QUIET_LOOKS: u32 = 2;
     let mut quiet = 0;
     for _ in 0..TRIES {

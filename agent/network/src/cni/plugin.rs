@@ -1,4 +1,4 @@
-//! One call of one plugin: a program that reads JSON and answers with JSON.
+//! One invocation of a CNI plugin: a program that reads and writes JSON.
 
 use std::os::fd::RawFd;
 use std::path::{Path, PathBuf};
@@ -10,10 +10,10 @@ use tokio::io::AsyncWriteExt;
 
 use crate::error::CniError;
 
-/// Longer than any plugin needs that does not hang; some wait for a DHCP server.
+/// Longer than any plugin needs unless it hangs. Some wait for a DHCP server.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A plugin may say that it only wants to be asked again.
+/// A plugin can ask to be retried.
 const TRIES: u32 = 5;
 const PAUSE: Duration = Duration::from_millis(500);
 const TRY_AGAIN: u64 = 11;
@@ -28,7 +28,7 @@ pub(super) enum Command {
 pub(super) struct Call<'a> {
     command: Command,
     container: &'a str,
-    /// Empty when it is gone: plugins then remove what they kept outside of it.
+    /// Empty if the namespace no longer exists. Plugins then remove their state outside of it.
     namespace: String,
     folders: &'a [PathBuf],
 }
@@ -49,7 +49,7 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// What the plugin answers, if anything.
+    /// Runs the plugin and returns its result, if any.
     pub(super) async fn run(
         &self,
         plugin: &Map<String, Value>,
@@ -97,7 +97,7 @@ impl<'a> Call<'a> {
         let stdin = child.stdin.take();
         let talk = async {
             if let Some(mut stdin) = stdin {
-                // One that does not read says with its answer what it thinks of that.
+                // If the plugin does not read its input, its response reports the problem.
                 let _ = stdin.write_all(input.as_bytes()).await;
             }
             child.wait_with_output().await
@@ -115,15 +115,15 @@ impl<'a> Call<'a> {
     }
 }
 
-/// What a configuration calls its plugin.
+/// The name of the plugin in a configuration.
 pub(super) fn name(plugin: &Map<String, Value>) -> &str {
     let name = plugin.get("type").and_then(Value::as_str);
     name.unwrap_or_default()
 }
 
-/// The program of that name.
+/// Finds the plugin's executable.
 pub(super) fn find(name: &str, folders: &[PathBuf]) -> Result<PathBuf, CniError> {
-    // A name, not a path: the operator's folders alone have plugins.
+    // Paths are rejected: plugins come only from the operator's directories.
     let is_name = !name.is_empty() && !name.contains('/');
     let mut places = folders.iter().map(|folder| folder.join(name));
     places

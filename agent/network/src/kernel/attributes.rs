@@ -1,4 +1,5 @@
-//! What netfilter's netlink messages are made of: numbered values, some of which are lists of such again.
+//! The attributes of netfilter's netlink messages: numbered values, some of which are nested
+//! attribute lists.
 
 use super::numbers::LIST_ELEM;
 
@@ -32,7 +33,7 @@ impl Attributes {
         self.nested_bytes(kind, &inner.0)
     }
 
-    /// A list that the kernel has sent.
+    /// Nests a list that was received from the kernel.
     pub(super) fn nested_bytes(self, kind: u16, inner: &[u8]) -> Self {
         const NESTED: u16 = 0x8000;
         self.bytes(kind | NESTED, inner)
@@ -66,7 +67,7 @@ pub(super) fn find(attributes: &[u8], wanted: u16) -> Option<&[u8]> {
     each(attributes).find_map(|(kind, value)| (kind == wanted).then_some(value))
 }
 
-/// A text without the zero at its end.
+/// A string without its terminating NUL.
 pub(super) fn text(value: &[u8]) -> Option<&str> {
     str::from_utf8(value.strip_suffix(&[0]).unwrap_or(value)).ok()
 }

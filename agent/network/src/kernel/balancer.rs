@@ -60,7 +60,7 @@ pub(crate) enum Member {
     Peer(Ipv4Addr),
 }
 
-/// What a transaction changes. A frontend without backends is removed.
+/// The changes of one transaction. A frontend without backends is removed.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     pub(crate) frontends: Vec<(Frontend, Vec<SocketAddrV4>)>,
@@ -68,7 +68,7 @@ pub(crate) struct Changes {
     pub(crate) members: Vec<(Member, bool)>,
 }
 
-/// In the order in which they are tried.
+/// The kinds of frontend, in the order in which they are matched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
     Port,
@@ -80,7 +80,7 @@ enum Kind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Map(Kind, u32);
 
-/// The contents of the table, from which the next transaction follows.
+/// The current contents of the table, from which the next transaction is computed.
 #[derive(Debug, Default)]
 pub(crate) struct Balancer {
     frontends: BTreeMap<Frontend, Vec<SocketAddrV4>>,
@@ -98,7 +98,7 @@ impl Balancer {
         transaction(messages)
     }
 
-    /// Empty if nothing differs.
+    /// The messages that apply `changes`. Empty if nothing differs.
     pub(super) fn change(&mut self, names: &Names, changes: Changes) -> Vec<Message> {
         let messages = self.messages(&names.balancer(), changes);
         if messages.is_empty() {

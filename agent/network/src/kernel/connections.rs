@@ -1,7 +1,7 @@
-//! Connections that the kernel tracks because their addresses are replaced.
+//! Deletes conntrack entries of NATed connections.
 //!
-//! Newer kernels forget all that fit a description. Debian 12's (6.1) lists them, and forgets one
-//! after the other; that takes 10 ms instead of 1 where there is room for many connections.
+//! Newer kernels delete all entries that match a filter. On Debian 12's kernel (6.1) they must be
+//! listed and deleted one by one, which takes 10 ms instead of 1 if the conntrack table is large.
 
 use std::net::Ipv4Addr;
 
@@ -15,16 +15,17 @@ use super::numbers::*;
 /// The length of `struct nfgenmsg`, before the attributes.
 const HEADER: usize = 4;
 
-// Which parts of an address are asked for; the kernel has no names for these outside of itself.
+// Filter flags that select the parts of a tuple to match. The kernel does not export names for
+// them.
 const BY_SOURCE: u32 = 1;
 const BY_PROTOCOL: u32 = 1 << 3;
 const BY_SOURCE_PORT: u32 = 1 << 4;
 const BY_DESTINATION_PORT: u32 = 1 << 5;
 
-/// Forgets all connections that `address` answers.
+/// Deletes all entries whose replies come from `address`.
 ///
-/// Otherwise packets of earlier clients would still be sent to a container that is gone: whoever
-/// is connected would wait instead of hearing that nobody is there.
+/// Otherwise packets of earlier clients would still be sent to a container that has exited, and
+/// connected clients would hang instead of being reset.
 pub(super) fn forget_answers(socket: &mut Socket, address: Ipv4Addr) -> Result<(), Errno> {
     let source = address.octets();
     let which =
@@ -36,7 +37,7 @@ pub(super) fn forget_answers(socket: &mut Socket, address: Ipv4Addr) -> Result<(
     forget(socket, (TUPLE_REPLY, &which, BY_SOURCE), is_meant)
 }
 
-/// Forgets the UDP flows that `address` answers from `port`, or from any port.
+/// Deletes the UDP flows whose replies come from `address` and `port`, or from any port.
 ///
 /// A client that keeps sending would otherwise stay with a backend that was withdrawn.
 pub(super) fn forget_flows(
@@ -64,9 +65,10 @@ pub(super) fn forget_flows(
     forget(socket, (TUPLE_REPLY, &which, by), is_meant)
 }
 
-/// Forgets who sent datagrams to a port.
+/// Deletes the UDP flows to a port.
 ///
-/// Whoever kept sending before it was published would go on reaching nobody.
+/// Otherwise a client that started sending before the port was published would never reach the
+/// container.
 pub(super) fn forget_datagrams(socket: &mut Socket, port: u16) -> Result<(), Errno> {
     const UDP: [u8; 1] = [17];
     let port = port.to_be_bytes();
@@ -82,7 +84,7 @@ pub(super) fn forget_datagrams(socket: &mut Socket, port: u16) -> Result<(), Err
     forget(socket, (TUPLE_ORIG, &which, by), is_meant)
 }
 
-/// Forgets the connections of which one side is meant.
+/// Deletes the entries whose tuple in the direction `side` matches.
 fn forget(
     socket: &mut Socket,
     (side, which, by): (u16, &Attributes, u32),
@@ -99,7 +101,7 @@ fn forget(
     let delete = |connection: &Vec<u8>| {
         let attributes = connection.get(HEADER..)?;
         let asks = find(attributes, TUPLE_ORIG)?;
-        // Still older kernels list everything.
+        // Even older kernels ignore the filter and list everything.
         let is_meant = is_meant(find(attributes, side)?)?;
         let one = Attributes::default().nested_bytes(TUPLE_ORIG, asks);
         is_meant.then(|| message(DELETE, &one))
@@ -108,7 +110,7 @@ fn forget(
     let deletions: Vec<Message> = connections.iter().filter_map(delete).collect();
     for some in deletions.chunks(AT_ONCE) {
         match socket.request(some) {
-            // It has ended by itself.
+            // The entry has already expired.
             Err(Errno::ENOENT) => {}
             done => done?,
         }
@@ -119,7 +121,7 @@ fn forget(
 const GET: u16 = 1;
 const DELETE: u16 = 2;
 
-/// More answers at once than these would not fit into the socket.
+/// The batch size. More responses than this would not fit into the socket's buffer.
 const AT_ONCE: usize = 64;
 
 fn message(verb: u16, attributes: &Attributes) -> Message {

@@ -1,4 +1,4 @@
-//! The steps that nftables rules are made of.
+//! The expressions that nftables rules consist of.
 
 use std::borrow::Cow;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -7,7 +7,7 @@ use super::attributes::Attributes;
 use super::nft::IPV4;
 use super::numbers::*;
 
-/// A register of four bytes; the next one follows it without a gap.
+/// A four-byte register. Registers are contiguous.
 #[derive(Debug, Clone, Copy)]
 #[repr(u32)]
 pub(super) enum Register {
@@ -23,48 +23,48 @@ pub(super) enum Field {
     /// Whether the destination is this machine (2) or elsewhere.
     DestinationKind,
     TransportProtocol,
-    /// Of TCP and UDP alike.
+    /// The destination port, for both TCP and UDP.
     DestinationPort,
-    /// That many bytes of the address.
+    /// This many leading bytes of the address.
     Source(u8),
     Destination(u8),
     LinkIn,
     LinkOut,
     ConnectionState,
     ConnectionStatus,
-    /// What the client connected to, before any translation.
+    /// The address that the client connected to, before any translation.
     OriginalDestination,
     OriginalDestinationPort,
-    /// The number of the incoming link if the source is routed there, or else 0.
+    /// The index of the incoming link if the source is routed there, otherwise 0.
     LinkOfSource,
     /// The network identifier of a VXLAN packet.
     TunnelId,
-    /// A number below this one.
+    /// A random number below this one.
     Random(u32),
 }
 
-/// A step of a rule. The rule ends at the first one that does not hold.
+/// A step of a rule. Evaluation stops at the first step that does not match.
 #[derive(Debug, Clone)]
 pub(super) enum Expression {
     Load(Field, Register),
-    /// Whether what was loaded begins with these bytes.
+    /// Matches if the loaded value begins with these bytes.
     Begins(Vec<u8>),
     Differs(Vec<u8>),
-    /// Keeps these bits of what was loaded, as the machine orders them.
+    /// Keeps these bits of the loaded value, in host byte order.
     Mask(u32),
-    /// Whether the set has both registers' fields.
+    /// Matches if the set contains the concatenation of the loaded registers.
     IsIn(&'static str),
     IsNotIn(Cow<'static, str>),
-    /// Replaces the registers' fields by what the map has for them.
+    /// Replaces the registers' fields by their value in the map.
     LookUp(Cow<'static, str>),
     /// Sends the packet to the address and port in the registers.
     Redirect,
     /// Sends it to the address in the first register, and keeps its port.
     RedirectAddress,
     RedirectTo(SocketAddrV4),
-    /// Says that the packet comes from this address, until an answer comes back.
+    /// Source NAT to this address. Replies are translated back.
     SpeakAs(Ipv4Addr),
-    /// Does so with the address of the link by which the packet leaves.
+    /// Source NAT to the address of the outgoing link.
     Masquerade,
     ResetConnection,
     /// Answers with ICMP's "port unreachable".
@@ -93,7 +93,7 @@ impl Expression {
         vec![load, Self::Mask(bits), Self::Differs(vec![0; 4])]
     }
 
-    /// One element of a rule's list, or several.
+    /// Encodes the step as one or more elements of a rule's expression list.
     pub(super) fn attributes(&self) -> Vec<Attributes> {
         const EQUAL: u32 = 0;
         const NOT_EQUAL: u32 = 1;
@@ -246,7 +246,7 @@ fn look_up(set: &str) -> Attributes {
     question.text(LOOKUP_SET, set)
 }
 
-/// Which address is replaced.
+/// The address that NAT replaces.
 #[derive(Debug, Clone, Copy)]
 #[repr(u32)]
 enum Side {

@@ -1,4 +1,5 @@
-//! firewalld's own command, for versions that let no other program change their table (2.2 and later).
+//! Runs `firewall-cmd`, for firewalld versions that let no other program change their table (2.2
+//! and later).
 
 use std::io;
 use std::process::{Command, Stdio};

@@ -1,8 +1,8 @@
-//! Other firewalls of this machine that drop what they do not know.
+//! Other firewalls on this host that drop unknown traffic.
 //!
-//! A packet must pass every chain, so containers would be cut off. The agent adds rules to the
-//! chains that programs manage: `iptables`' FORWARD, which Docker sets to drop, and firewalld's.
-//! A chain that an operator wrote is the operator's, who is told what it lacks.
+//! A packet must pass every chain, so they would cut containers off. The agent adds rules to chains
+//! that programs manage: `iptables`' FORWARD, which Docker sets to drop, and firewalld's. It does
+//! not change a chain that an operator wrote, but reports the missing rules.
 
 use nix::errno::Errno;
 
@@ -71,7 +71,7 @@ impl Chain {
         is_iptables || self.is_firewalld()
     }
 
-    /// Whether it stops the packets that none of its `rules` accepts.
+    /// Whether the chain drops the packets that none of its `rules` accepts.
     fn drops(&self, rules: &[Vec<u8>]) -> bool {
         self.drops_by_policy || rules.iter().any(|rule| drops_all(rule) == Some(true))
     }
@@ -85,7 +85,7 @@ impl Chain {
         ))
     }
 
-    /// What an operator may type.
+    /// A message with the command that the operator can run.
     fn advice(&self) -> String {
         let family = if self.family == IPV4 { "ip" } else { "inet" };
         let chain = format!("{family} {} {}", self.table, self.name);
@@ -118,7 +118,7 @@ fn drops_all(rule: &[u8]) -> Option<bool> {
     None
 }
 
-/// Lets containers through, and returns what the operator should know.
+/// Lets container traffic through, and returns advice for the operator.
 pub(super) fn open(socket: &mut Socket, names: &Names) -> Result<Vec<String>, Errno> {
     let mut advice = Vec::new();
     for chain in chains(socket)? {
@@ -155,7 +155,7 @@ pub fn firewall_advice() -> Option<Vec<String>> {
     Some(advice)
 }
 
-/// Takes back what [`open`] did.
+/// Undoes [`open`].
 pub(super) fn close(socket: &mut Socket, names: &Names) -> Result<(), Errno> {
     for chain in chains(socket)?.into_iter().filter(Chain::is_managed) {
         let rules = ours(&chain.rules(socket)?, names);
@@ -196,7 +196,7 @@ fn is_in_a_zone(socket: &mut Socket, names: &Names) -> Result<bool, Errno> {
 }
 
 /// An operator's chain that keeps containers from the host, with the fix. A table that names the
-/// agents' links anywhere is taken to admit them.
+/// agents' links anywhere is assumed to admit them.
 pub(super) fn closed_input(socket: &mut Socket) -> Result<Option<String>, Errno> {
     for chain in all_chains(socket)? {
         if !chain.is_input || chain.is_firewalld() || !chain.drops(&chain.rules(socket)?) {
@@ -235,7 +235,7 @@ fn all_chains(socket: &mut Socket) -> Result<Vec<Chain>, Errno> {
         .collect())
 }
 
-/// The handles of our rules in somebody else's chain.
+/// The handles of this agent's rules in another program's chain.
 fn ours(rules: &[Vec<u8>], names: &Names) -> Vec<Vec<u8>> {
     let comment = comment(names);
     let handle = |rule: &Vec<u8>| {
@@ -246,14 +246,14 @@ fn ours(rules: &[Vec<u8>], names: &Names) -> Vec<Vec<u8>> {
     rules.iter().filter_map(handle).collect()
 }
 
-/// A rule in front of the others.
+/// An accept rule, inserted at the start of the chain.
 fn pass(chain: &Chain, names: &Names, link: Field) -> Message {
     let steps: [Expression; 3] = [Load(link, First), Begins(names.links().into()), Accept];
     let rule = steps_of(&chain.table, &chain.name, &steps).bytes(RULE_USERDATA, &comment(names));
     message_about(chain.family, Verb::NewRule, &rule, CREATE)
 }
 
-/// As `nft` writes and shows one.
+/// A rule comment in the format that `nft` writes and displays.
 fn comment(names: &Names) -> Vec<u8> {
     let text = [names.agent().as_bytes(), &[0]].concat();
     let length = u8::try_from(text.len()).unwrap_or(u8::MAX);

@@ -1,8 +1,8 @@
-//! Links, addresses and routes: the agent's own, and one pair for each container.
+//! Links, addresses and routes: the agent's own, and one veth pair for each container.
 //!
-//! A container's link is routed, not switched. Its end on the machine has no address and no
-//! bridge above it, only a route to that one container; so answers always pass the machine, where
-//! published ports are turned back, and containers see each other's real addresses.
+//! A container's link is routed, not bridged. Its host end has no address and no bridge, only a
+//! route to that one container. Replies therefore always pass through the host, where NAT for
+//! published ports is reversed, and containers see each other's real addresses.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsRawFd, BorrowedFd};
@@ -25,24 +25,25 @@ use super::netlink::{CREATE, EXCLUSIVE, Message, REPLACE, Socket};
 use super::rtnetlink::{link_attributes, request, routes};
 use crate::subnet::Subnet;
 
-/// What a container calls its link.
+/// The name of the link inside a container.
 const INSIDE: &str = "eth0";
 
-/// One container's place in the network.
+/// The parameters of one container's link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Link {
-    /// The machine's end.
+    /// The name of the host's end.
     pub(crate) name: String,
     pub(crate) address: Ipv4Addr,
     pub(crate) gateway: Ipv4Addr,
-    /// That of the tunnel, if there is one.
+    /// The MTU of the tunnel, if there is one.
     pub(crate) mtu_max: Option<u32>,
 }
 
-/// Makes a pair of links from inside the container's namespace; `machine` is the other one.
+/// Creates a veth pair from inside the container's namespace. `machine` is the host's namespace.
 ///
-/// Each message takes the kernel's one lock on links, which is held for tens of milliseconds while
-/// other containers' links are taken apart. So there are few messages, and few waits between them.
+/// Each message takes the kernel's global link lock, which is held for tens of milliseconds while
+/// other containers' links are destroyed. The code therefore sends few messages, in few round
+/// trips.
 pub(super) fn connect(
     link: &Link,
     inside: &mut Socket,
@@ -64,9 +65,9 @@ pub(super) fn connect(
         neighbour(link.gateway, near),
         route(None, Via::Gateway(link.gateway), link.address),
     ])?;
-    // The container's end was up first, alone. Until the kernel has noticed the other one it drops
-    // what the container sends, and whoever sent it tries again only after a second. Since Linux
-    // 6.8 the question itself makes it notice.
+    // The container's end came up first. Until the kernel has noticed the peer, it drops the
+    // container's packets, and senders retry only after a second. Since Linux 6.8, the query itself
+    // makes the kernel notice.
     for _ in 0..TRIES {
         if is_up(&state) {
             break;
@@ -77,7 +78,7 @@ pub(super) fn connect(
     Ok(())
 }
 
-/// How often the kernel is asked whether it has noticed.
+/// How often the link's state is polled.
 const TRIES: u32 = 200;
 const PAUSE: Duration = Duration::from_millis(1);
 
@@ -90,7 +91,8 @@ fn is_up(answers: &[Vec<u8>]) -> bool {
     attributes.any(|attribute| attribute == LinkAttribute::OperState(State::Up))
 }
 
-/// The container's end is up at once; the other one can only follow.
+/// Creates the pair. The container's end is up immediately, but the peer can only be brought up
+/// afterwards.
 fn pair(link: &Link, mtu: u32, machine: BorrowedFd<'_>) -> Message {
     let end = |name, address| {
         let mut end = named(name);
@@ -123,7 +125,7 @@ fn up(mut link: LinkMessage) -> LinkMessage {
     link
 }
 
-/// Makes a link that is up.
+/// Creates a link that is up.
 pub(super) fn new_link(mut link: LinkMessage, kind: Vec<LinkInfo>) -> Message {
     link.attributes.push(LinkAttribute::LinkInfo(kind));
     request(&Route::NewLink(up(link)), CREATE | EXCLUSIVE)
@@ -133,12 +135,12 @@ fn set_up(link: &str) -> Message {
     request(&Route::SetLink(up(named(link))), 0)
 }
 
-/// An address of the link layer that follows from the other, so that nobody has to ask for it.
+/// A MAC address derived from the IP address, so that no ARP is needed.
 ///
-/// Given by us, it is also left alone by udev, which otherwise changes new links' addresses
-/// while they are in use.
+/// An explicitly set address is also left alone by udev, which otherwise changes the addresses of
+/// new links while they are in use.
 pub(super) fn hardware(address: Ipv4Addr) -> Vec<u8> {
-    // The second bit of the first byte says: assigned locally.
+    // The second bit of the first byte marks the address as locally administered.
     [&[0x0a, 0x58][..], &address.octets()].concat()
 }
 
@@ -173,7 +175,7 @@ enum Via {
     Gateway(Ipv4Addr),
 }
 
-/// A route to one address or to all others, with the address that this side then speaks as.
+/// A route to one address, or the default route, with `own` as the preferred source address.
 fn route(to: Option<Ipv4Addr>, via: Via, own: Ipv4Addr) -> Message {
     let inet = RouteAddress::Inet;
     let (scope, next) = match via {
@@ -196,13 +198,13 @@ fn route(to: Option<Ipv4Addr>, via: Via, own: Ipv4Addr) -> Message {
     request(&Route::NewRoute(message), CREATE | REPLACE)
 }
 
-/// Loopback, which every new namespace has, switched off.
+/// Brings up loopback, which is down in a new namespace.
 pub(super) fn loopback_up() -> Message {
     set_up("lo")
 }
 
-/// The agent's own link: a bridge without ports, which holds the gateway's address and shows
-/// others that the range is taken.
+/// Creates the agent's own link: a bridge without ports, which holds the gateway's address and
+/// shows other agents that the range is taken.
 pub(super) fn hold(socket: &mut Socket, name: &str, subnet: Subnet) -> Result<(), Errno> {
     match socket.request(&[new_link(
         named(name),
@@ -228,7 +230,7 @@ pub(super) fn names(socket: &mut Socket) -> Result<Vec<String>, Errno> {
     Ok(links.iter().filter_map(name).collect())
 }
 
-/// Everything that the machine routes, in any table: networks, and its own addresses.
+/// All destinations that the host routes, in any table: networks and its own addresses.
 pub(super) fn routed(socket: &mut Socket) -> Result<Vec<Subnet>, Errno> {
     let subnet = |route: &RouteMessage| {
         let length = route.header.destination_prefix_length;
@@ -245,10 +247,10 @@ pub(super) fn routed(socket: &mut Socket) -> Result<Vec<Subnet>, Errno> {
     Ok(routes(socket)?.iter().filter_map(subnet).collect())
 }
 
-/// Removes links, and with them their other ends, addresses and routes. What is gone is no error.
+/// Removes links with their peers, addresses and routes. A missing link is not an error.
 ///
-/// Each removal waits until no processor looks at the link any more, some 15 ms; as a group they
-/// wait together.
+/// Each removal waits about 15 ms until no processor references the link. Links removed as a group
+/// share that wait.
 pub(super) fn remove(socket: &mut Socket, names: &[String]) -> Result<(), Errno> {
     const DOOMED: u32 = 0xa110_7000;
     let doomed = |mut link: LinkMessage| {
@@ -256,7 +258,7 @@ pub(super) fn remove(socket: &mut Socket, names: &[String]) -> Result<(), Errno>
         link
     };
     let into_group = |name: &String| request(&Route::SetLink(doomed(named(name))), 0);
-    // More answers at once than these would not fit into the socket.
+    // More responses than this would not fit into the socket's buffer.
     const AT_ONCE: usize = 64;
     for some in names.chunks(AT_ONCE) {
         let messages: Vec<Message> = some.iter().map(into_group).collect();

@@ -1,8 +1,8 @@
-//! What the kernel is told: namespaces, links, routes and rules.
+//! Kernel configuration: namespaces, links, routes and rules.
 //!
-//! Most of it blocks. The agent's own links and rules are named by [`Names`]. Besides them only two
-//! things are changed: the machine's permission to forward packets with its [`Guard`], and the chains
-//! of `iptables` and firewalld if they drop them.
+//! Most functions block. The agent's own links and rules are named by [`Names`]. Only two other
+//! things are changed: the host's IP forwarding setting with its [`Guard`], and the chains of
+//! `iptables` and firewalld if they drop forwarded packets.
 
 mod attributes;
 mod balancer;
@@ -46,25 +46,26 @@ use crate::error::KernelNetworkError;
 use crate::names::{EVERY, Names};
 use crate::subnet::Subnet;
 
-/// Makes a namespace with loopback and, if asked for, a link to the machine.
+/// Creates a namespace with loopback and, optionally, a link to the host.
 pub(crate) async fn isolate(link: Option<Link>) -> Result<OwnedFd, KernelNetworkError> {
     let made = on_a_thread(move || namespace::enter(link.as_ref())).await;
     made.unwrap_or(Err(KernelNetworkError::Spawn))
 }
 
-/// Makes the new network that the calling process is in fit for programs.
+/// Prepares the calling process's new network namespace for use by programs.
 pub(crate) fn furnish() -> Result<(), Errno> {
     namespace::furnish()
 }
 
-/// The namespace, if it is as nobody had ever been in it; those who were may not have been able to
-/// change it.
+/// Returns the namespace if no trace of its earlier use remains. The processes that used it must
+/// not have been able to reconfigure it.
 pub(crate) async fn if_quiet(namespace: OwnedFd) -> Option<OwnedFd> {
     let look = move || namespace::is_quiet(namespace.as_fd()).then_some(namespace);
     on_a_thread(look).await.flatten()
 }
 
-/// On one that ends afterwards, since it may be in another namespace then.
+/// Runs `work` on a thread that exits afterwards, because the thread may be left in another
+/// namespace.
 async fn on_a_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     let (done, result) = oneshot::channel();
     let thread = std::thread::Builder::new().name("allot-network".to_owned());
@@ -73,7 +74,8 @@ async fn on_a_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stati
     result.await.ok()
 }
 
-/// Takes a /24 of `pool` that nothing on this machine routes: `kept`, if that is still free.
+/// Takes a /24 of `pool` that this host does not route yet, preferring the previous subnet if it is
+/// still free.
 pub(crate) fn take_subnet(
     names: &Names,
     pool: Subnet,
@@ -94,7 +96,7 @@ pub(crate) fn take_subnet(
     Ok(subnet)
 }
 
-/// Gives the machine the gateway's address of that range.
+/// Assigns the subnet's gateway address to the host.
 pub(crate) fn hold_subnet(names: &Names, subnet: Subnet) -> Result<(), KernelNetworkError> {
     let held =
         Socket::route().and_then(|mut socket| links::hold(&mut socket, names.agent(), subnet));
@@ -104,9 +106,10 @@ pub(crate) fn hold_subnet(names: &Names, subnet: Subnet) -> Result<(), KernelNet
     })
 }
 
-/// Waits while another agent of this machine chooses its range.
+/// Takes a host-wide lock, waiting while another agent on this host chooses its range.
 ///
-/// The kernel keeps such names for each network namespace, and drops them with their process.
+/// The lock is an abstract socket name. The kernel scopes these to a network namespace, and
+/// releases them when their process exits.
 pub(crate) fn take_turns() -> Option<UnixListener> {
     const WAIT: Duration = Duration::from_millis(2);
     const TRIES: u32 = 1000;
@@ -173,19 +176,19 @@ pub(crate) fn remove_links(links: &[String]) -> Result<(), KernelNetworkError> {
 /// A change of the agent's table.
 #[derive(Debug)]
 pub(crate) enum Rules<'a> {
-    /// Makes it anew.
+    /// Recreates the table.
     Whole(Subnet, &'a [Published]),
     Publish(&'a [Published]),
     Withdraw(&'a [Published]),
     /// Removes it, and the tables of the cluster network.
     None,
-    /// Removes the load balancer's table alone.
+    /// Removes only the load balancer's table.
     NoBalancer,
 }
 
-/// An open way to the kernel's firewall.
+/// A netlink connection to the kernel's firewall.
 ///
-/// It stays open: closing it waits until no processor looks at removed rules any more, some 10 ms.
+/// It stays open, because closing it waits about 10 ms until no processor references removed rules.
 #[derive(Debug, Default)]
 pub(crate) struct Netfilter(Option<Socket>);
 
@@ -193,7 +196,7 @@ impl Netfilter {
     /// Changes the agent's table in one transaction.
     ///
     /// # Errors
-    /// `ENOENT` when the table, or what is withdrawn from it, is not there.
+    /// `ENOENT` if the table or an entry to withdraw does not exist.
     pub(crate) fn change(&mut self, names: &Names, rules: &Rules<'_>) -> Result<(), Errno> {
         let messages: Vec<Message> = match rules {
             Rules::Whole(subnet, published) => rules::whole(names, *subnet, published),
@@ -248,7 +251,7 @@ impl Netfilter {
         self.commit(&closed.whole(names, members))
     }
 
-    /// Admits containers to the closed ones of their team (`true`), or no longer.
+    /// Grants (`true`) or revokes containers' access to the closed containers of their team.
     pub(crate) fn admit(
         &mut self,
         names: &Names,
@@ -282,7 +285,8 @@ impl Netfilter {
         }
     }
 
-    /// Lets containers through the machine's other firewalls, or returns what would.
+    /// Lets container traffic through the host's other firewalls, or returns advice on how to do
+    /// so.
     pub(crate) fn pass_others(&mut self, names: &Names) -> Result<Vec<String>, Errno> {
         self.ask(|socket| firewalls::open(socket, names))
     }
@@ -291,17 +295,19 @@ impl Netfilter {
         self.ask(|socket| firewalls::close(socket, names))
     }
 
-    /// Makes the next packet of those who talk to a container count as a first one.
+    /// Deletes the conntrack entries of a container's clients, so that their next packet starts a
+    /// new flow.
     pub(crate) fn forget_answers(&mut self, address: Ipv4Addr) -> Result<(), Errno> {
         self.ask(|socket| connections::forget_answers(socket, address))
     }
 
-    /// Does so for those who send datagrams to a port of this machine.
+    /// Deletes the conntrack entries of UDP flows to a host port.
     pub(crate) fn forget_datagrams(&mut self, port: u16) -> Result<(), Errno> {
         self.ask(|socket| connections::forget_datagrams(socket, port))
     }
 
-    /// Does so for the UDP flows that an address answers, from one port or from any.
+    /// Deletes the conntrack entries of UDP flows that an address answers, from one port or from
+    /// any.
     pub(crate) fn forget_flows(
         &mut self,
         address: Ipv4Addr,
@@ -315,7 +321,7 @@ impl Netfilter {
             Some(socket) => socket,
             None => Socket::netfilter()?,
         };
-        // After a refusal there may be answers that nobody waits for, so it is not used again.
+        // After an error the socket may hold unread responses, so it is not reused.
         let answer = ask(&mut socket)?;
         self.0 = Some(socket);
         Ok(answer)

@@ -10,21 +10,21 @@ use super::links::{self, Link};
 use super::netlink::Socket;
 use crate::error::KernelNetworkError;
 
-/// The namespace of whoever opens it.
+/// The network namespace of the thread that opens this path.
 const OWN: &str = "/proc/thread-self/ns/net";
 
-/// What a program in a container may expect, whoever it runs as: both are settings of the
-/// namespace, so they take nothing from the machine.
+/// Sysctls that programs in a container expect, whatever their user. Both are per namespace, so
+/// they do not affect the host.
 const SETTINGS: [(&str, &str); 2] = [
     ("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0"),
     ("/proc/sys/net/ipv4/ping_group_range", "0 2147483647"),
 ];
 
-/// Makes a namespace with loopback and, if asked for, a link to the machine.
+/// Creates a namespace with loopback and, optionally, a link to the host.
 ///
-/// The calling thread is in it afterwards, so it must end then.
+/// The calling thread stays in the new namespace, so it must exit afterwards.
 pub(super) fn enter(link: Option<&Link>) -> Result<OwnedFd, KernelNetworkError> {
-    // Opened before, both go on speaking for the machine.
+    // Both are opened before `unshare`, so they keep referring to the host's namespace.
     let mut machine = Socket::route().map_err(not_made)?;
     let machine_namespace = open()?;
     unshare(CloneFlags::CLONE_NEWNET).map_err(not_made)?;
@@ -39,7 +39,7 @@ pub(super) fn enter(link: Option<&Link>) -> Result<OwnedFd, KernelNetworkError> 
     Ok(namespace)
 }
 
-/// Makes the namespace that the calling process has made what a container expects.
+/// Configures the calling process's new namespace as a container expects.
 pub(super) fn furnish() -> Result<(), Errno> {
     set();
     Socket::route()?.request(&[links::loopback_up()])
@@ -47,7 +47,7 @@ pub(super) fn furnish() -> Result<(), Errno> {
 
 fn set() {
     for (setting, value) in SETTINGS {
-        // Not there on some kernels, and read-only in some containers.
+        // Missing on some kernels, and read-only in some containers.
         let _ = std::fs::write(setting, value);
     }
 }
@@ -62,8 +62,8 @@ pub(super) fn is_quiet(namespace: BorrowedFd<'_>) -> bool {
         && read("sockstat6").map_or(true, |counts| has_no_socket(&counts))
 }
 
-/// Reads lines such as `TCP: inuse 1 orphan 0 tw 3 alloc 4 mem 1`, of which some numbers are the
-/// whole machine's.
+/// Parses lines such as `TCP: inuse 1 orphan 0 tw 3 alloc 4 mem 1`, in which some numbers are
+/// host-wide.
 fn has_no_socket(counts: &str) -> bool {
     let words: Vec<&str> = counts.split_whitespace().collect();
     let own = words
@@ -79,8 +79,9 @@ fn connect(
     machine_namespace: BorrowedFd<'_>,
 ) -> Result<(), Errno> {
     match links::connect(link, inside, machine, machine_namespace) {
-        // The kernel takes namespaces apart a while after their last process, and later still if
-        // somebody looks into one: whoever had the address before may still have its link.
+        // The kernel destroys a namespace some time after its last process exits, and later still
+        // if something inspects it. The address's previous holder may therefore still have its
+        // link.
         Err(Errno::EEXIST) => {
             links::remove(machine, std::slice::from_ref(&link.name))?;
             links::connect(link, inside, machine, machine_namespace)

@@ -1,7 +1,7 @@
-//! Talking to the kernel's network parts: several messages in one go, an answer to each.
+//! Netlink sockets: several messages in one batch, with a response to each.
 //!
-//! The sockets block. An answer takes microseconds, or as long as others hold the kernel's lock
-//! on links; whoever calls is on a thread of its own.
+//! The sockets block. A response takes microseconds, or as long as others hold the kernel's link
+//! lock, so callers run on a dedicated thread.
 
 use std::os::fd::{AsRawFd, OwnedFd};
 
@@ -44,7 +44,7 @@ impl Message {
     }
 }
 
-/// A conversation with the kernel about the network namespace in which it was opened.
+/// A netlink socket, bound to the network namespace in which it was opened.
 #[derive(Debug)]
 pub(super) struct Socket {
     socket: OwnedFd,
@@ -52,17 +52,17 @@ pub(super) struct Socket {
 }
 
 impl Socket {
-    /// About links, addresses and routes.
+    /// A socket for links, addresses and routes.
     pub(super) fn route() -> Result<Self, Errno> {
         Self::open(SockProtocol::NetlinkRoute)
     }
 
-    /// About nftables and tracked connections.
+    /// A socket for nftables and conntrack.
     pub(super) fn netfilter() -> Result<Self, Errno> {
         // For a table with hundreds of thousands of backends, which is one transaction.
         const TRANSACTION_MAX: usize = 32 << 20;
         let opened = Self::open(SockProtocol::NetlinkNetFilter)?;
-        // Whoever may not set this may not change tables either.
+        // A process that may not set this may not change tables either.
         let _ = setsockopt(&opened.socket, sockopt::SndBufForce, &TRANSACTION_MAX);
         let _ = setsockopt(&opened.socket, sockopt::RcvBufForce, &TRANSACTION_MAX);
         Ok(opened)
@@ -79,15 +79,15 @@ impl Socket {
         Ok(Self { socket, sent: 0 })
     }
 
-    /// Has all messages performed.
+    /// Sends all messages and waits for their acknowledgements.
     ///
     /// # Errors
-    /// The first refusal. The others were performed, unless they are one transaction.
+    /// The first error. The other messages were applied, unless they form one transaction.
     pub(super) fn request(&mut self, messages: &[Message]) -> Result<(), Errno> {
         self.exchange(messages).map(drop)
     }
 
-    /// Sends all messages at once, and returns the bodies of what was asked for.
+    /// Sends all messages in one batch, and returns the bodies of the responses.
     ///
     /// # Errors
     /// As with [`Socket::request`].
@@ -109,7 +109,7 @@ impl Socket {
                 let message = messages.get((part.sequence - first) as usize);
                 n_missing = match message.filter(wants_answer) {
                     Some(_) => n_missing - 1,
-                    // The transaction itself was refused, and nothing more will be said.
+                    // The transaction itself was rejected, so no further responses follow.
                     None => 0,
                 };
                 if let Some(reason) = errno(&part.body) {
@@ -120,7 +120,7 @@ impl Socket {
         outcome.map(|()| told)
     }
 
-    /// The bodies of all that the kernel has of a kind.
+    /// Dumps all objects of one kind and returns their bodies.
     pub(super) fn list_all(&mut self, mut question: Message) -> Result<Vec<Vec<u8>>, Errno> {
         question.flags = REQUEST | DUMP;
         let first = self.send(&[question])?;
@@ -137,13 +137,13 @@ impl Socket {
         }
     }
 
-    /// The number of a link, which takes no lock.
+    /// The index of a link. This takes no kernel lock.
     pub(super) fn number_of(&self, link: &str) -> Result<u32, Errno> {
         let number = rustix::net::netdevice::name_to_index(&self.socket, link);
         number.map_err(|error| Errno::from_raw(error.raw_os_error()))
     }
 
-    /// The number of the first one.
+    /// Sends the messages and returns the first one's sequence number.
     fn send(&mut self, messages: &[Message]) -> Result<u32, Errno> {
         let first = self.sent;
         let mut bytes = Vec::new();
@@ -156,8 +156,8 @@ impl Socket {
     }
 
     fn receive(&self) -> Result<Vec<u8>, Errno> {
-        // The kernel fills at most 32 KiB of a listing at once; refusals repeat what was asked,
-        // which is cut off here, and nobody reads it.
+        // The kernel sends at most 32 KiB of a dump at once. Errors echo the request, which may be
+        // truncated here, but that part is never read.
         let mut bytes = vec![0; 64 << 10];
         loop {
             match recv(self.socket.as_raw_fd(), &mut bytes, MsgFlags::empty()) {
@@ -172,7 +172,7 @@ impl Socket {
     }
 }
 
-/// One message of the kernel.
+/// One message from the kernel.
 #[derive(Debug)]
 struct Part {
     kind: u16,
@@ -180,11 +180,11 @@ struct Part {
     body: Vec<u8>,
 }
 
-/// The messages in what one call has received.
+/// Splits a received buffer into messages.
 fn parts(mut bytes: &[u8]) -> Vec<Part> {
     let mut parts = Vec::new();
     while bytes.len() >= HEADER {
-        // Not `new_checked`, which would drop a refusal that is cut off.
+        // Not `new_checked`, which would drop a truncated error message.
         let header = NetlinkBuffer::new(bytes);
         let length = (header.length() as usize).clamp(HEADER, bytes.len());
         parts.push(Part {
@@ -198,7 +198,7 @@ fn parts(mut bytes: &[u8]) -> Vec<Part> {
     parts
 }
 
-/// What an answer says; nothing when the request was performed.
+/// The error in an acknowledgement, or `None` on success.
 fn errno(body: &[u8]) -> Option<Errno> {
     let code = ErrorBuffer::new_checked(body).ok()?.code()?;
     Some(Errno::from_raw(code.get().saturating_neg()))

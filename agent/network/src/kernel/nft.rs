@@ -7,7 +7,7 @@ pub(super) use super::expression::{Expression, Field, Register};
 use super::netlink::{ACK, CREATE, Message, REQUEST};
 use super::numbers::*;
 
-/// What is done to a table and what is in it.
+/// An operation on a table or its contents.
 #[derive(Debug, Clone, Copy)]
 #[repr(u16)]
 pub(super) enum Verb {
@@ -25,13 +25,13 @@ pub(super) enum Verb {
     DeleteElements = 14,
 }
 
-/// The part of netfilter that is spoken to.
+/// The netfilter subsystem id of nftables.
 const NFTABLES: u8 = 10;
 
-/// The family of tables that see IPv4 packets alone.
+/// The family of IPv4-only tables.
 pub(super) const IPV4: u8 = 2;
 
-/// Puts new rules behind the others.
+/// Appends new rules after the existing ones.
 pub(super) const APPEND: u16 = 0x800;
 
 pub(super) fn message(verb: Verb, attributes: &Attributes) -> Message {
@@ -56,7 +56,7 @@ pub(super) fn message_about(
     }
 }
 
-/// All of it or nothing.
+/// Wraps the messages in an atomic transaction.
 pub(super) fn transaction(messages: impl IntoIterator<Item = Message>) -> Vec<Message> {
     const BEGIN: u16 = 16;
     const END: u16 = 17;
@@ -77,12 +77,12 @@ pub(super) fn table(name: &str) -> Attributes {
 
 /// Makes a table empty, whether it exists or not.
 pub(super) fn replace_table(name: &str) -> Vec<Message> {
-    // Deleting what is not there would fail, so it is made first.
+    // Deleting a missing table would fail, so it is created first.
     let verbs = [Verb::NewTable, Verb::DeleteTable, Verb::NewTable];
     verbs.map(|verb| message(verb, &table(name))).into()
 }
 
-/// When the kernel asks a chain.
+/// The hook at which the kernel evaluates a chain.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Hook {
     pub(super) kind: &'static str,
@@ -123,7 +123,7 @@ pub(super) fn steps_of(table: &str, chain: &str, steps: &[Expression]) -> Attrib
     rule.nest(RULE_EXPRESSIONS, &steps)
 }
 
-/// What elements of a set are made of, as `nft` shows them.
+/// The field types of set elements, as `nft` shows them.
 #[derive(Debug, Clone, Copy)]
 #[repr(u32)]
 pub(super) enum Type {
@@ -134,13 +134,13 @@ pub(super) enum Type {
     Number = 19,
 }
 
-/// The type and length of several fields, one after the other in one key.
+/// The type and length of several fields concatenated into one key.
 fn joined(fields: &[Type]) -> (u32, u32) {
     let add = |(kind, length), field: &Type| (kind << 6 | *field as u32, length + 4);
     fields.iter().fold((0, 0), add)
 }
 
-/// A set whose elements have these fields, or a map from such ones to others.
+/// A set whose elements have the fields `key`, or a map from `key` to `value`.
 pub(super) fn typed_set(table: &str, name: &str, key: &[Type], value: Option<&[Type]>) -> Message {
     const MAP: u32 = 8;
     let flags = if value.is_some() { MAP } else { 0 };
@@ -162,10 +162,10 @@ pub(super) fn remove_set(table: &str, name: &str) -> Message {
     message(Verb::DeleteSet, &self::table(table).text(SET_NAME, name))
 }
 
-/// Fields of an element, each filled up to four bytes.
+/// The fields of an element, each padded to four bytes.
 pub(super) type Fields = Vec<[u8; 4]>;
 
-/// A key, and what a map has for it.
+/// A key, and its value if the set is a map.
 pub(super) type Element = (Fields, Option<Fields>);
 
 pub(super) fn port(port: u16) -> [u8; 4] {
@@ -180,7 +180,7 @@ pub(super) fn element_lists(
     set: &str,
     elements: &[Element],
 ) -> Vec<Message> {
-    /// One message about elements carries less than 64 KiB of them.
+    /// Keeps the elements of one message below 64 KiB.
     const ELEMENTS_MAX: usize = 500;
     let data = |fields: &Fields| Attributes::default().bytes(DATA_VALUE, fields.as_flattened());
     let element = |(key, value): &Element| {

@@ -1,7 +1,7 @@
-//! The agent's nftables table: which ports of the machine lead where, and who speaks for whom.
+//! The agent's nftables table: destination NAT for host ports, and source NAT for containers.
 //!
-//! It is made whole from the agent's books, and one container's ports come and go in it. Both are
-//! transactions: no packet ever meets half of a change.
+//! The whole table is built from the agent's assignments, and each container's ports are added and
+//! removed incrementally. Both are transactions, so no packet sees a partial change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -91,13 +91,13 @@ pub(super) fn whole(names: &Names, subnet: Subnet, published: &[Published]) -> V
     transaction(messages)
 }
 
-/// Whether the table is there.
+/// A query for whether the table exists.
 pub(super) fn question(names: &Names) -> Message {
     message(Verb::GetTable, &table(names.agent()))
 }
 
 pub(super) fn remove(tables: &[String]) -> Vec<Message> {
-    // Deleting what is not there would fail, so it is made first.
+    // Deleting a missing table would fail, so it is created first.
     let remove =
         |name: &String| [Verb::NewTable, Verb::DeleteTable].map(|v| message(v, &table(name)));
     transaction(tables.iter().flat_map(remove))
@@ -136,7 +136,7 @@ fn change(verb: Verb, table: &str, published: &[Published]) -> Vec<Message> {
     messages.collect()
 }
 
-/// What comes to a published port of this machine goes to its container.
+/// Redirects traffic for a published host port to its container.
 fn redirect() -> Vec<Expression> {
     const THIS_MACHINE: u32 = 2;
     vec![
@@ -161,7 +161,7 @@ fn redirect_bound(protocol: Protocol) -> Vec<Expression> {
     ]
 }
 
-/// Packets of 127.0.0.0/8 cannot leave the machine, so they are for the proxy.
+/// Packets of 127.0.0.0/8 cannot leave the host, so they are left to the proxy.
 fn keep_loopback() -> Vec<Expression> {
     vec![
         Load(Field::Destination(1), First),
@@ -170,8 +170,8 @@ fn keep_loopback() -> Vec<Expression> {
     ]
 }
 
-/// A container that talks to itself by a port of the machine would refuse packets that come from
-/// outside with its own address.
+/// Hairpin NAT. A container that connects to itself through a host port would otherwise reject
+/// packets that arrive from outside with its own address.
 fn answer_itself(subnet: Subnet) -> Vec<Expression> {
     vec![
         Load(Field::Source(4), First),
@@ -181,7 +181,7 @@ fn answer_itself(subnet: Subnet) -> Vec<Expression> {
     ]
 }
 
-/// Nobody outside knows the way to containers, so the machine speaks for them.
+/// Other hosts have no route to containers, so outgoing traffic is masqueraded.
 fn leave(subnet: Subnet) -> Vec<Expression> {
     vec![
         Load(Field::Source(3), First),
@@ -192,7 +192,7 @@ fn leave(subnet: Subnet) -> Vec<Expression> {
     ]
 }
 
-/// Neighbours of the machine that send packets for a container to it reach published ports only.
+/// Neighbouring hosts that route a container's packets to this host can reach only published ports.
 fn keep_out(names: &Names) -> Vec<Expression> {
     const NEW: u32 = 8;
     const REDIRECTED: u32 = 32;

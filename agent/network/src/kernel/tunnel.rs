@@ -101,7 +101,7 @@ impl Tunnel {
             let known = NeighbourAttribute::Destination(NeighbourAddress::Inet(gateway));
             entry.attributes.push(known);
             let any = forwarding_entry(subnet, Ipv4Addr::UNSPECIFIED, link);
-            // The route goes last, because the next agent finds leftovers by it.
+            // The route is removed last, because the next agent finds leftovers by it.
             let removed = socket.request(&[
                 request(&Route::DelNeighbour(any), 0),
                 request(&Route::DelNeighbour(entry), 0),
@@ -178,7 +178,7 @@ pub(crate) fn route_vips(
 /// The destinations that the host routes.
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
-    /// Through no agent's link.
+    /// Routed through a link that belongs to no agent.
     pub(crate) foreign: BTreeSet<Subnet>,
     /// Through another agent's links.
     pub(crate) other_agents: BTreeSet<Subnet>,

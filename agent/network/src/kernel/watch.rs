@@ -1,4 +1,4 @@
-//! Hears of changes of nftables, whoever makes them.
+//! Notifications of nftables changes by any program.
 
 use std::io::{self, ErrorKind};
 use std::os::fd::AsRawFd;
@@ -9,7 +9,8 @@ use nix::sys::socket::{
 };
 use tokio::net::UdpSocket;
 
-/// A netlink socket. Tokio waits for all kinds of sockets alike, but has a safe name for few.
+/// A netlink socket. It is wrapped as a UDP socket because Tokio polls all sockets alike, but has
+/// safe types for only a few.
 #[derive(Debug)]
 pub(crate) struct Watch(UdpSocket);
 
@@ -24,15 +25,15 @@ impl Watch {
         Ok(Self(UdpSocket::from_std(socket.into())?))
     }
 
-    /// Returns after the next change, and after those that are known by then.
+    /// Waits for the next change, and drains all notifications that are pending by then.
     pub(crate) async fn changed(&self) -> io::Result<()> {
         self.0.readable().await?;
-        // What has changed is looked up afterwards, so nothing is lost when this is cut off.
+        // The state is read afterwards, so truncating the notifications loses nothing.
         let mut news = [0; 64];
         loop {
             match self.0.try_recv(&mut news) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
-                // So many that the kernel dropped some.
+                // The kernel dropped notifications because there were too many.
                 Err(error) if error.raw_os_error() == Some(Errno::ENOBUFS as i32) => {}
                 received => drop(received?),
             }

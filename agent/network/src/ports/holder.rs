@@ -1,10 +1,10 @@
-//! Who has a port of this machine, for a sentence about it.
+//! Finds the process that holds a host port, for error messages.
 
 use std::path::Path;
 
 use crate::request::{PortMapping, Protocol};
 
-/// Such as "nginx (process 4711)". Reads a good part of `/proc`, so only for a refusal.
+/// The holder, such as "nginx (process 4711)". Reads much of `/proc`, so use it only for errors.
 pub(crate) fn name(port: PortMapping) -> String {
     let unknown = "another process";
     let tables = match port.protocol {

@@ -1,8 +1,8 @@
-//! Published ports, as sockets of this machine.
+//! The host sockets of published ports.
 //!
-//! The agent binds each port that it publishes, so that nobody else takes it unnoticed. What the
-//! [rules](crate::kernel) cannot redirect arrives at that socket and is passed on from there:
-//! connections to 127.0.0.1 and over IPv6 always, and everything where there is no nftables.
+//! The agent binds each port that it publishes, so that no other program takes it unnoticed.
+//! Traffic that the [rules](crate::kernel) cannot redirect arrives at that socket and is proxied:
+//! always for 127.0.0.1 and IPv6, and everything if nftables is unavailable.
 
 pub(crate) mod holder;
 mod targets;
@@ -26,22 +26,22 @@ pub(crate) use targets::Targets;
 use crate::error::HostPortError;
 use crate::request::{PortMapping, Protocol};
 
-/// A bound socket that nobody serves yet.
+/// A bound socket that is not served yet.
 #[derive(Debug)]
 pub(crate) enum Bound {
     Tcp(TcpListener),
     Udp(UdpSocket),
 }
 
-/// Who comes to a port.
+/// The kind of traffic that a port receives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Any,
-    /// Questions for names: each comes from a port of its own and has one answer.
+    /// DNS queries. Each comes from its own port and has one response.
     Names,
 }
 
-/// A task that goes on until this is dropped, such as one that passes on what comes to a socket.
+/// A task that runs until this handle is dropped, such as the proxy for a socket.
 #[derive(Debug)]
 pub(crate) struct Served(JoinHandle<()>);
 
@@ -50,7 +50,7 @@ impl Served {
         Self(task)
     }
 
-    /// Returns when the port is free again.
+    /// Stops the task, and returns when the port is free again.
     pub(crate) async fn end(mut self) {
         self.0.abort();
         let _ = (&mut self.0).await;
@@ -64,10 +64,10 @@ impl Drop for Served {
 }
 
 impl Bound {
-    /// Takes a port of this machine.
+    /// Binds a host port.
     ///
     /// # Errors
-    /// A sentence that says who has it.
+    /// A message that names the port's current holder.
     pub(crate) fn publish(port: PortMapping) -> Result<Self, HostPortError> {
         Self::try_publish(port).map_err(|error| refusal(port, error))
     }
@@ -77,7 +77,7 @@ impl Bound {
         Self::ready(try_take(port)?, port.protocol)
     }
 
-    /// Takes one address; `[::]` stands for those of IPv4 too.
+    /// Binds one address. `[::]` includes the IPv4 addresses.
     pub(crate) fn at(address: SocketAddr, protocol: Protocol) -> Result<Self, Errno> {
         Self::ready(open(address, protocol)?, protocol)
     }
@@ -98,7 +98,7 @@ impl Bound {
         }
     }
 
-    /// Passes on what comes from now on; what came since the port was bound has waited.
+    /// Starts proxying. Traffic that arrived since the port was bound has been queued.
     pub(crate) fn serve(self, to: impl Into<Targets>, purpose: Purpose) -> Served {
         let to = to.into();
         Served::new(match self {
@@ -108,10 +108,10 @@ impl Bound {
     }
 }
 
-/// A socket on a port of this machine, which nobody serves yet.
+/// Binds a socket to a host port, without serving it yet.
 ///
 /// # Errors
-/// A sentence that says who has it.
+/// A message that names the port's current holder.
 pub(crate) fn take(port: PortMapping) -> Result<OwnedFd, HostPortError> {
     try_take(port).map_err(|error| refusal(port, error))
 }
@@ -122,7 +122,7 @@ fn try_take(port: PortMapping) -> Result<OwnedFd, Errno> {
     }
     let v6 = SocketAddr::from((Ipv6Addr::UNSPECIFIED, port.host_port));
     match open(v6, port.protocol) {
-        // This machine knows IPv4 alone.
+        // This host has only IPv4.
         Err(Errno::EAFNOSUPPORT | Errno::EADDRNOTAVAIL) => {
             let v4 = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port.host_port));
             open(v4, port.protocol)

@@ -8,7 +8,7 @@ use crate::networks::lock;
 /// How many targets one client tries.
 const TRIES_MAX: usize = 3;
 
-/// Addresses that take turns. Clones share them.
+/// Round-robin target addresses. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Targets(Arc<Mutex<(Vec<SocketAddr>, usize)>>);
 
@@ -27,7 +27,7 @@ impl Targets {
         lock(&self.0).0.contains(&target)
     }
 
-    /// The target whose turn it is, and those to try after it.
+    /// The next target in rotation, followed by the fallbacks.
     pub(super) fn next(&self) -> Vec<SocketAddr> {
         let (all, turn) = &mut *lock(&self.0);
         *turn = (*turn + 1) % all.len().max(1);

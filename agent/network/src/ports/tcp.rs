@@ -1,4 +1,4 @@
-//! Connections that are passed on.
+//! The TCP proxy.
 
 use std::time::Duration;
 
@@ -7,14 +7,14 @@ use tokio::task::JoinSet;
 
 use super::Targets;
 
-/// At once for one port. Others wait in the kernel, as they would for a busy program. Each takes
-/// two descriptors and 16 KiB of the agent.
+/// The maximum number of concurrent connections for one port. Others wait in the kernel's backlog,
+/// as for any busy server. Each costs the agent two descriptors and 16 KiB.
 const CONNECTIONS_MAX: usize = 1024;
 
-/// Until the next try when this process has no descriptor left.
+/// The delay before retrying when this process has no descriptor left.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Connects whoever comes to `to`. Connections end with this future.
+/// Proxies incoming connections to `to`. Dropping this future closes them.
 pub(super) async fn pass_on(listener: TcpListener, to: Targets) {
     let mut connections = JoinSet::new();
     loop {
@@ -30,7 +30,7 @@ pub(super) async fn pass_on(listener: TcpListener, to: Targets) {
 
 /// The first of the targets that accepts a connection.
 async fn reach(to: &Targets) -> Option<TcpStream> {
-    /// For each target but the last; long enough for one retransmission.
+    /// The connect timeout for each target but the last. It allows for one retransmission.
     const PATIENCE: Duration = Duration::from_secs(2);
     let candidates = to.next();
     let (last, others) = candidates.split_last()?;
@@ -44,13 +44,13 @@ async fn reach(to: &Targets) -> Option<TcpStream> {
 
 async fn connect(mut client: TcpStream, to: Targets) {
     let Some(mut server) = reach(&to).await else {
-        // Seen by the client as a refusal, not as an answer without content.
+        // Reset, so that the client sees a refused connection and not an empty response.
         let _ = client.set_zero_linger();
         return;
     };
-    // Whoever wants small packets collected has done so.
+    // The endpoints have already coalesced small packets if they want that.
     let _ = client.set_nodelay(true);
     let _ = server.set_nodelay(true);
-    // An end that comes with an error comes to the other side as an end too.
+    // After an error on one side, the other side is closed as well.
     let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
 }

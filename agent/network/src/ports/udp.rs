@@ -1,4 +1,4 @@
-//! Datagrams that are passed on, and their answers.
+//! The UDP proxy.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice, IoSliceMut};
@@ -20,10 +20,10 @@ use tokio::net::UdpSocket;
 
 use super::{Purpose, Targets};
 
-/// Whose answers are waited for at once, for one port; datagrams of others are lost meanwhile.
+/// The maximum number of concurrent clients for one port. Datagrams of further clients are dropped.
 const CLIENTS_MAX: usize = 1024;
 
-/// How long a client's answers are waited for after the last one.
+/// How long a client's flow is kept after the last response.
 fn patience(purpose: Purpose) -> Duration {
     Duration::from_secs(match purpose {
         Purpose::Any => 60,
@@ -33,31 +33,31 @@ fn patience(purpose: Purpose) -> Duration {
 
 const DATAGRAM_MAX: usize = 64 << 10;
 
-/// Somebody who sends datagrams, and to which address of this machine: answers must come from
-/// there, or they are not taken for answers.
+/// A client, and the host address that it sends to. Responses must come from that address, or the
+/// client ignores them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Client {
     address: SocketAddr,
     reached: Option<Ipv6Addr>,
 }
 
-/// Lets the kernel say with each datagram which address it came to.
+/// Makes the kernel report each datagram's destination address.
 pub(super) fn tell_where_to(socket: &impl AsFd) -> Result<(), Errno> {
     match setsockopt(socket, sockopt::Ipv6RecvPacketInfo, &true) {
-        // A socket for IPv4 alone; answers come from the address that the route suggests.
+        // An IPv4-only socket. Responses use the route's source address.
         Err(Errno::ENOPROTOOPT | Errno::EOPNOTSUPP) => Ok(()),
         set => set,
     }
 }
 
-/// Sends what comes to `to`, and what that answers back. Ends with this future.
+/// Forwards datagrams to `to` and responses back, until this future is dropped.
 pub(super) async fn pass_on(socket: UdpSocket, to: Targets, purpose: Purpose) {
     let mut servers: BTreeMap<Client, Arc<UdpSocket>> = BTreeMap::new();
     let mut answers = FuturesUnordered::new();
     loop {
         tokio::select! {
             received = receive(&socket) => {
-                // An error here is about something sent earlier.
+                // An error here concerns a datagram that was sent earlier.
                 let Ok((datagram, client)) = received else { continue };
                 let known = servers.get(&client).and_then(|server| server.peer_addr().ok());
                 if !known.is_some_and(|target| to.contains(target)) {
@@ -70,7 +70,7 @@ pub(super) async fn pass_on(socket: UdpSocket, to: Targets, purpose: Purpose) {
                     servers.insert(client, server);
                 }
                 if let Some(server) = servers.get(&client) {
-                    // A full buffer loses datagrams, as everywhere on their way.
+                    // A full buffer drops the datagram, as any other hop may.
                     let _ = server.try_send(&datagram);
                 }
             }
@@ -95,7 +95,7 @@ async fn connect(to: SocketAddr) -> io::Result<Arc<UdpSocket>> {
     Ok(Arc::new(socket))
 }
 
-/// Passes answers to a client, who is returned when no more come.
+/// Forwards responses to a client, and returns the client once they stop.
 async fn answer(
     socket: &UdpSocket,
     server: Arc<UdpSocket>,
@@ -103,9 +103,9 @@ async fn answer(
     patience: Duration,
 ) -> (Client, Arc<UdpSocket>) {
     while let Ok(Ok(())) = tokio::time::timeout(patience, server.readable()).await {
-        // Made for one answer: a thousand silent clients need none.
+        // Allocated per response, so that a thousand idle clients need no buffers.
         let mut datagram = vec![0; DATAGRAM_MAX];
-        // An error says that nobody listens there yet.
+        // An error means that the target is not listening yet.
         if let Ok(length) = server.try_recv(&mut datagram) {
             let _ = send(socket, &datagram[..length], &client).await;
         }
@@ -113,7 +113,7 @@ async fn answer(
     (client, server)
 }
 
-/// The next datagram, and who sent it.
+/// The next datagram and its sender.
 async fn receive(socket: &UdpSocket) -> io::Result<(Vec<u8>, Client)> {
     socket.readable().await?;
     let mut datagram = vec![0; DATAGRAM_MAX];

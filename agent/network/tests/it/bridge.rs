@@ -83,7 +83,7 @@ fn an_operator_may_choose_the_clients_of_a_port() {
     let networks = site.open(&[]);
     let _web = site.container(&networks, request("web", Network::Bridge, &[(31005, 80)]));
     assert_eq!(site.client.ask(Protocol::Tcp, MACHINE, 31005), Some(CLIENT));
-    // The example of the page about networks, in which the client is a welcome one.
+    // The example from the networks design page, in which the client is allowed.
     let page = include_str!("../../../../docs/design/networks.md");
     let table = page.split("```").nth(1).unwrap();
     site.machine.sh(&format!("nft '{table}'"));
@@ -289,7 +289,7 @@ fn clients_of_a_container_that_is_gone_reach_the_next_one() {
     steady.send(b"?").unwrap();
     steady.recv(&mut answer).unwrap();
     site.wait(networks.detach("web"));
-    // Nobody is there: both hear it at once.
+    // The container is gone, and both clients get an error immediately.
     let began = idle.write(b"?").and_then(|_| idle.read(&mut answer));
     assert_eq!(began.unwrap_err().kind(), ErrorKind::ConnectionReset);
     let _ = steady.send(b"?");
@@ -324,11 +324,11 @@ fn other_firewalls_let_containers_through_or_are_told_of() {
         2,
         "{rules}"
     );
-    // As firewalls do when they are loaded anew.
+    // Firewalls do this when they are reloaded.
     site.machine
         .sh("nft flush ruleset; iptables -P FORWARD DROP");
     site.until("the rules are there again", reached);
-    // An operator's own chain stays as it is; this is what the agent's log advises.
+    // An operator's own chain is not changed. This is the fix that the agent's log advises.
     let hook = "type filter hook forward priority 0; policy drop;";
     let chain = format!("add chain inet site forward {{ {hook} }}");
     site.machine
@@ -356,7 +356,7 @@ fn agents_of_one_machine_leave_each_other_alone() {
         async move { Networks::open(settings, &BTreeSet::new()).await }
     };
     let [a, b, c] = ["a", "b", "c"].map(|name| site.wait(open(name)).unwrap());
-    // Both choose a range at once, and there are just two.
+    // Both choose a range concurrently, and only two are available.
     let ask = |port| request("web", Network::Bridge, &[(port, 80)]);
     let both = async { tokio::join!(a.attach(ask(8080)), b.attach(ask(8081))) };
     let (one, two) = site.wait(both);

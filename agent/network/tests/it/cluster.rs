@@ -1,4 +1,4 @@
-//! Two hosts on one wire whose agents follow an endpoint table, with the test as their master.
+//! Two hosts on one link whose agents follow an endpoint table, with the test as their master.
 
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read, Write};
@@ -407,7 +407,7 @@ fn balancing_survives_a_restart_and_leaving_removes_everything() {
     assert!(works(one));
     assert_eq!(one.problems(), "");
 
-    // A new leader that has not heard from the other agent yet.
+    // A new leader with which the other agent has not registered yet.
     let ports = [published(8082, false)];
     one.follow(NetworkUpdate {
         peers: vec![one.peer()],

@@ -12,9 +12,10 @@ use allotment_network::{Network, Networks, Protocol};
 
 use crate::support::{self, CLIENT, MACHINE, Site, needs_root, request};
 
-// Plugins are known by their container's name, which must be another one in each test.
+// Plugins identify a container by name, so each test must use a different one.
 
-/// A bridge with addresses of its own; plugins publish ports if `portmap` is among them.
+/// Configures a bridge network with its own addresses. Plugins publish ports if `portmap` is among
+/// them.
 fn bring(site: &Site, portmap: &str) {
     let folder = site.folder.path();
     std::fs::create_dir_all(folder.join("net.d")).unwrap();
@@ -33,7 +34,7 @@ fn bring(site: &Site, portmap: &str) {
 
 const PORTMAP: &str = r#", {"type": "portmap", "capabilities": {"portMappings": true}}"#;
 
-/// The addresses that host-local has given away.
+/// The addresses that host-local has allocated.
 fn given_away(folder: &Path) -> Vec<String> {
     let files = std::fs::read_dir(folder.join("addresses/site")).unwrap();
     let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
@@ -109,7 +110,7 @@ fn a_chain_that_breaks_is_taken_back() {
     let site = Site::new();
     let plugins = site.folder.path().join("plugins");
     std::fs::create_dir_all(&plugins).unwrap();
-    // Refuses to connect, and has nothing to say to the rest.
+    // Fails ADD, and succeeds silently for all other commands.
     let script = r#"#!/bin/sh
 cat > /dev/null
 [ $CNI_COMMAND != ADD ] || { echo '{"code": 7, "msg": "wrong moon", "details": "full"}'; exit 1; }
@@ -138,7 +139,7 @@ cat > /dev/null
     );
 }
 
-/// Tells a process of this program to be an agent.
+/// The environment variable that makes this test binary act as an agent.
 const FOLDER: &str = "ALLOT_TEST_CNI_FOLDER";
 
 #[test]

@@ -1,4 +1,4 @@
-//! A machine whose server for names is on its loopback, where containers do not reach it.
+//! A host whose DNS server is on loopback, where containers cannot reach it.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -10,7 +10,8 @@ use allotment_network::{Network, Networks, Protocol};
 
 use crate::support::{Namespace, Site, needs_root, request, settings};
 
-/// Tells a process of this program that it is on the machine, with a `resolv.conf` of its own.
+/// The environment variable that makes this test binary run on the test host, with its own
+/// `resolv.conf`.
 const FOLDER: &str = "ALLOT_TEST_RESOLVER_FOLDER";
 
 #[test]

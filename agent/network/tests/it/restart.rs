@@ -1,4 +1,4 @@
-//! Agents that are killed, and what the next one makes of it.
+//! Recovery of networks after an agent is killed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -31,7 +31,7 @@ fn an_agent_that_leaves_for_good_leaves_nothing() {
     assert_eq!(site.machine.sh("nft list ruleset"), before);
 }
 
-/// Tells a process of this program to be an agent.
+/// The environment variable that makes this test binary act as an agent.
 const FOLDER: &str = "ALLOT_TEST_NETWORK_FOLDER";
 
 #[test]
@@ -50,7 +50,7 @@ fn containers_that_still_run_keep_their_network_and_others_leave_nothing() {
     let (mut server, _) = listener.accept().unwrap();
     let old = site.container(&networks, request("old", Network::Bridge, &[(8081, 80)]));
     drop(networks);
-    // Nobody is there: links and rules go on by themselves.
+    // No agent is running, but links and rules keep working.
     assert_eq!(site.client.ask(Protocol::Tcp, MACHINE, 8080), Some(CLIENT));
 
     let networks = site.open(&["web", "never heard of"]);
@@ -77,7 +77,7 @@ fn containers_that_still_run_keep_their_network_and_others_leave_nothing() {
     assert_eq!(site.machine.sh("nft list ruleset"), "");
 }
 
-/// What another process does as an agent until it is killed; it says what it has done.
+/// The body of the agent subprocess. It runs until it is killed, and prints each completed step.
 #[expect(clippy::print_stdout, reason = "the test reads these lines")]
 fn be_an_agent(folder: &Path) {
     let settings = settings(folder);
@@ -114,7 +114,8 @@ fn an_agent_may_be_killed_at_any_instant() {
         return be_an_agent(Path::new(&folder));
     }
     let site = Site::new();
-    // Before the first container everything around it is made; afterwards four come at a time.
+    // The shared infrastructure is set up before the first container. Afterwards, four containers
+    // are attached at a time.
     let early = [4, 8, 12, 16, 20, 24].map(|milliseconds| (milliseconds, 0));
     let late = [1, 2, 3, 5, 8, 13, 21, 34, 55].map(|n_lines| (0, n_lines));
     for (milliseconds, n_lines) in early.into_iter().chain(late) {
@@ -132,7 +133,7 @@ fn an_agent_may_be_killed_at_any_instant() {
             let words: Vec<&str> = line.split(' ').collect();
             match words[..] {
                 ["+", name, fd] => {
-                    // Somebody must be in there, or it ends with its agent.
+                    // Hold the namespace open, or it would disappear with its agent.
                     let path = format!("/proc/{process}/fd/{fd}");
                     if let Ok(namespace) = File::open(path) {
                         live.insert(name.to_owned(), Namespace(namespace.into()));

@@ -1,4 +1,4 @@
-//! Networks that serve one container after another.
+//! Reuse of network namespaces by successive containers.
 
 #![allow(clippy::disallowed_methods, reason = "networks wait for a while only")]
 
@@ -36,7 +36,7 @@ fn a_network_serves_again_unless_something_is_left_in_it() {
     let busy_address: IpAddr = address(&busy);
     let listener = Namespace(busy.namespace).run(|| TcpListener::bind("0.0.0.0:80").unwrap());
     site.wait(networks.detach_unchanged("busy"));
-    // An address is used again after all others.
+    // An address is reused only after all others.
     for n in 2..253 {
         let name = n.to_string();
         assert_ne!(address(&connect(&site, &networks, &name)), address(&clean));
@@ -45,7 +45,7 @@ fn a_network_serves_again_unless_something_is_left_in_it() {
 
     let next = connect(&site, &networks, "next");
     assert_eq!(address(&next), address(&clean));
-    // On a very slow machine it has been given up meanwhile.
+    // On a very slow machine the spare namespace has expired by now.
     let is_slow = began.elapsed() > Duration::from_secs(25);
     assert!(is_slow || number(&next.namespace) == number(&clean.namespace));
     Namespace(next.namespace).greet(80);

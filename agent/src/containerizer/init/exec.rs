@@ -1,10 +1,10 @@
-//! The process that keeps one more program in a running container: inside the container's
-//! namespaces, beside its init. The program is a session's, or that of a nested container.
+//! The process that supervises an additional program in a running container, inside the container's
+//! namespaces and beside its init. The program belongs to a session or a nested container.
 //!
-//! A fork of the launcher, as an init is, and never anything executed. What the program leaves
-//! behind becomes this process' child and ends with it. It is in none of the container's
-//! cgroups: a container that has used up its memory or its processes can still be looked into,
-//! as far as the program itself fits.
+//! Like an init, it is a fork of the launcher and never calls exec. The program's orphans become
+//! its children and are killed with it. It is in none of the container's cgroups, so a container
+//! that has exhausted its memory or process limit can still be inspected, provided that the program
+//! itself fits.
 
 use std::fs;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
@@ -26,33 +26,34 @@ use super::process::{
     number_outside, watch,
 };
 
-/// What one exec init is for.
+/// The parameters of one exec init.
 #[derive(Debug)]
 pub(in super::super) struct ExecInit {
     /// The uuid of the session or nested container, for reports.
     pub(in super::super) uuid: u128,
     /// A handle on the container's first process.
     pub(in super::super) container: OwnedFd,
-    /// What of the container's is not ours. The exec init was forked into its pid namespace already.
+    /// The container's namespaces that differ from the launcher's. The exec init was already forked
+    /// into the container's PID namespace.
     pub(in super::super) namespaces: CloneFlags,
     pub(in super::super) task: TaskPlan,
     pub(in super::super) stdio: Stdio,
     pub(in super::super) life: Life,
 }
 
-/// What the program finds as its standard streams.
+/// The program's standard streams.
 #[derive(Debug)]
 pub(in super::super) enum Stdio {
-    /// Those that somebody holds the other ends of.
+    /// Streams whose other ends another process holds.
     Passed {
         /// Stdin, stdout and stderr.
         streams: [OwnedFd; 3],
-        /// They are one terminal.
+        /// Whether all three are the same terminal.
         terminal: bool,
     },
-    /// Nothing to read, and files in its sandbox to write to.
+    /// Empty stdin; stdout and stderr go to files in the program's sandbox.
     Logged {
-        /// What it reads.
+        /// The empty stdin.
         nothing: OwnedFd,
         folder: OwnedFd,
         bounds: [Bound; 2],
@@ -70,24 +71,25 @@ impl Stdio {
     }
 }
 
-/// How long an exec init is there, unless its program or its container ends first.
+/// How long an exec init lives, unless its program or its container exits first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in super::super) enum Life {
     /// As long as the launcher.
     Session,
-    /// As any container: its reports go into the journal as well.
+    /// As long as any other container. Its reports are also written to the journal.
     Container {
-        /// It goes on without the launcher.
+        /// Whether it survives the launcher.
         outlives: bool,
     },
 }
 
 impl ExecInit {
-    /// Lives the life of an exec init; never returns to the launcher's code.
+    /// Runs the exec init; never returns to the launcher's code.
     pub(in super::super) fn run(self, stack: &mut ChildStack) -> ! {
         let (uuid, life) = (self.uuid, self.life);
         let in_pid_namespace = self.namespaces.contains(CloneFlags::CLONE_NEWPID);
-        // As in an init: before the launcher's lock is let go with its other descriptors.
+        // As in an init, this happens before the launcher's lock is closed with its other
+        // descriptors.
         let entered = match life {
             Life::Session => Ok(()),
             Life::Container { .. } => number_outside(in_pid_namespace)
@@ -115,7 +117,7 @@ impl ExecInit {
         let report = |report: Report| {
             let record = report.encode(uuid);
             if life != Life::Session {
-                // For whoever comes after, first.
+                // Write the journal first, for a later launcher.
                 let _ = append(JOURNAL_FD, &record);
             }
             // A launcher that is gone needs no report.
@@ -143,8 +145,8 @@ impl ExecInit {
         }
     }
 
-    /// Starts the program. The streams are its alone from then on, so that their other ends see
-    /// when it and all that it began are gone.
+    /// Starts the program. Only the program holds the streams afterwards, so their other ends see
+    /// EOF once it and all its descendants have exited.
     fn start(self, stack: &mut ChildStack) -> Result<(Pid, Option<Logs>), (Stage, Errno)> {
         let rest = self.namespaces - CloneFlags::CLONE_NEWPID;
         if !rest.is_empty() {
@@ -167,7 +169,7 @@ impl ExecInit {
         };
         let [input, output, error] = &streams;
         if let Some((uid, gid)) = owner {
-            // So that it may open `/dev/stdout` and the like.
+            // Lets the program open `/dev/stdout` and similar paths.
             let is_pipe = |stream: &&OwnedFd| {
                 fstat(stream).is_ok_and(|found| found.st_mode & libc::S_IFMT == libc::S_IFIFO)
             };
@@ -177,7 +179,7 @@ impl ExecInit {
         }
         let given = if terminal {
             if let Some((uid, gid)) = owner {
-                // So that it may open its terminal by name.
+                // Lets the program open its terminal by name.
                 let _ = fchown(input, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)));
             }
             Streams::Terminal(input.as_raw_fd())
@@ -188,10 +190,10 @@ impl ExecInit {
     }
 }
 
-/// How the program's processes can be reached from here.
+/// How this process can signal the program's processes.
 fn reach() -> Reach {
-    // In a pid namespace without a `/proc` of its own, processes are listed by numbers that mean
-    // others here. Another one may not be had either.
+    // In a PID namespace without its own `/proc`, the listed PIDs refer to different processes
+    // here. Mounting another `/proc` may not be possible either.
     let is_listed = || {
         fs::read_link("/proc/self").is_ok_and(|link| link.to_str() == Some(&getpid().to_string()))
     };

@@ -1,5 +1,5 @@
 //! Stdout and stderr: the task writes into pipes, and its init copies them into files, which it
-//! rotates if they have a bound. This needs no agent.
+//! rotates if they have a size limit. This works without an agent.
 //!
 //! A task never gets the files themselves, because `>/dev/stdout` opens the stream again and would
 //! truncate them. A task with a terminal writes to that instead of the pipes.
@@ -19,15 +19,15 @@ use nix::unistd::{Gid, Uid, UnlinkatFlags, fchown, pipe2, read, unlinkat};
 use super::super::sys;
 use super::super::sys::WindowSize;
 
-/// How much is moved at a time.
+/// The number of bytes copied at a time.
 const CHUNK_LEN: usize = 16 * 1024;
-/// How much of one stream before anything else is looked at: a full pipe.
+/// How many chunks of one stream are copied before other work is handled: a full pipe.
 const CHUNKS_PER_TURN: usize = 4;
 
-/// The bound of one stream.
+/// The size limit and file settings of one stream.
 #[derive(Debug, Clone, Copy, Default)]
 pub(in super::super) struct Bound {
-    /// Bytes; 0 for none.
+    /// The size limit in bytes; 0 for none.
     pub(in super::super) size_max: u64,
     pub(in super::super) files_max: u32,
     /// For stderr: the task writes to the pipe of stdout instead, and this file stays empty.
@@ -36,12 +36,12 @@ pub(in super::super) struct Bound {
     pub(in super::super) is_hidden: bool,
 }
 
-/// What one task writes.
+/// The captured output of one task.
 #[derive(Debug)]
 pub(in super::super) struct Logs {
     streams: Vec<Stream>,
-    /// The task's side of its terminal. While it is open here too, what the task does with its own
-    /// descriptors cuts nothing off.
+    /// The task's side of its terminal. Holding it open here keeps the terminal alive whatever the
+    /// task does with its own descriptors.
     terminal: Option<OwnedFd>,
 }
 
@@ -54,13 +54,13 @@ struct Stream {
     pipe: OwnedFd,
     file: File,
     len: u64,
-    /// Nothing comes any more.
+    /// Whether the pipe has reached EOF or failed.
     ended: bool,
     /// Why some output could not be written.
     lost: Option<Errno>,
 }
 
-/// The ends of the pipes that a task writes to.
+/// The write ends of a task's output pipes.
 pub(super) type Ends = [OwnedFd; 2];
 
 impl Logs {
@@ -73,7 +73,7 @@ impl Logs {
         Self::open_in(&folder(sandbox)?, owner, bounds)
     }
 
-    /// The same in a sandbox that is open.
+    /// Like `open`, for a sandbox directory that is already open.
     pub(super) fn open_in(
         sandbox: &OwnedFd,
         owner: Option<(u32, u32)>,
@@ -84,7 +84,7 @@ impl Logs {
             let (pipe, end) = pipe2(OFlag::O_CLOEXEC)?;
             fcntl(&pipe, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
             if let Some((uid, gid)) = owner {
-                // So that the task may open /dev/stdout.
+                // Lets the task open /dev/stdout.
                 fchown(&end, Some(uid), Some(gid))?;
             }
             Ok((Stream::open(name, sandbox, owner, bound, pipe)?, end))
@@ -105,8 +105,8 @@ impl Logs {
         Ok((logs, [out_end, err_end]))
     }
 
-    /// Opens a terminal, our side of it under the number `ours`, and files in a sandbox that
-    /// belongs to `owner`. All that is written to the terminal comes to `stdout`.
+    /// Opens a terminal, with the init's side at the given descriptor number, and files in a
+    /// sandbox that belongs to `owner`. All terminal output goes to `stdout`.
     pub(super) fn of_terminal(
         sandbox: &CStr,
         owner: Option<(u32, u32)>,
@@ -117,17 +117,17 @@ impl Logs {
         let opened = sys::open_terminal(size)
             .map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or(nix::libc::EIO)))?;
         let (pipe, low) = opened;
-        // Out of the way first: it may have the very number that ours is to get.
+        // Move the task's side first: it may have the descriptor number that the init's side needs.
         let theirs = sys::dup_above(low.as_fd(), 10)?;
         drop(low);
         sys::park_fd(pipe, ours)?;
         let pipe = sys::adopt_fd(ours)?;
         if let Some((uid, gid)) = owner {
-            // So that the task may open its terminal by name.
+            // Lets the task open its terminal by name.
             fchown(&theirs, Some(uid), Some(gid))?;
         }
         let stream = Stream::open("stdout", &folder(sandbox)?, owner, bound, pipe)?;
-        // For whoever looks for it.
+        // Create an empty `stderr` for readers that expect the file.
         create(stream.directory.as_fd(), "stderr", owner)?;
         let number = theirs.as_raw_fd();
         let logs = Self {
@@ -137,13 +137,13 @@ impl Logs {
         Ok((logs, number))
     }
 
-    /// What to wait on.
+    /// The pipes to poll.
     pub(in super::super) fn pipes(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         let open = self.streams.iter().filter(|stream| !stream.ended);
         open.map(|stream| stream.pipe.as_fd())
     }
 
-    /// Moves some of what is there, of each stream alike.
+    /// Copies a bounded amount of pending output from each stream.
     pub(super) fn pump(&mut self) {
         for stream in &mut self.streams {
             let mut n_chunks = 0;
@@ -153,7 +153,7 @@ impl Logs {
         }
     }
 
-    /// Moves everything that is there, once nobody writes any more.
+    /// Copies all remaining output. Call it after all writers have exited.
     pub(in super::super) fn drain(&mut self) {
         self.terminal = None;
         for stream in &mut self.streams {
@@ -169,7 +169,7 @@ impl Logs {
 }
 
 impl Stream {
-    /// What comes through `pipe` goes into a file of this name.
+    /// Opens the file `name`, which receives the data from `pipe`.
     fn open(
         name: &'static str,
         sandbox: &OwnedFd,
@@ -192,7 +192,7 @@ impl Stream {
         })
     }
 
-    /// Moves a chunk; false when there was none.
+    /// Copies one chunk; returns false if there was none.
     fn pump(&mut self) -> bool {
         if self.ended {
             return false;
@@ -233,8 +233,8 @@ impl Stream {
                     bytes = bytes.get(n..).unwrap_or_default();
                 }
                 Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
-                // A full disk: what does not fit is gone. The task is not held up for it, as it
-                // might hold up others.
+                // The disk is full: drop the output that does not fit. Blocking the task instead
+                // might block others too.
                 other => {
                     let errno = other.err().and_then(|error| error.raw_os_error());
                     self.lost = Some(errno.map_or(Errno::EIO, Errno::from_raw));
@@ -244,7 +244,8 @@ impl Stream {
         }
     }
 
-    /// `stdout` becomes `stdout.1`, that `stdout.2`, and so on; the last one goes.
+    /// Renames `stdout` to `stdout.1`, `stdout.1` to `stdout.2`, and so on. The oldest file is
+    /// dropped.
     fn rotate(&mut self) {
         let older = |n: u32| format!("{}.{n}", self.name);
         let directory = self.directory.as_fd();
@@ -264,8 +265,8 @@ impl Stream {
         self.len = 0;
         match moved.and_then(|()| create(directory, self.name, self.owner)) {
             Ok(file) => self.file = file,
-            // The task is in the way, with a folder of that name perhaps: it loses what it wrote,
-            // and the bound holds.
+            // The task prevented rotation, perhaps with a directory of that name. Truncate the
+            // file: the task loses its output, and the limit holds.
             Err(_) => {
                 let _ = self.file.set_len(0);
             }
@@ -277,13 +278,13 @@ fn ids(owner: Option<(u32, u32)>) -> Option<(Uid, Gid)> {
     owner.map(|(uid, gid)| (Uid::from_raw(uid), Gid::from_raw(gid)))
 }
 
-/// A sandbox to make files in.
+/// Opens a sandbox directory for creating files in it.
 fn folder(sandbox: &CStr) -> Result<OwnedFd, Errno> {
     let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     openat(AT_FDCWD, sandbox, flags, Mode::empty())
 }
 
-/// A fresh file of that name; whatever a task may have put there is no place to write to.
+/// Creates a new file of that name. Anything that a task has put there is unsafe to write to.
 fn create(directory: BorrowedFd<'_>, name: &str, owner: Option<(Uid, Gid)>) -> Result<File, Errno> {
     let flags = OFlag::O_WRONLY
         | OFlag::O_CREAT
@@ -323,7 +324,7 @@ fn open_volume(
     Ok(opened??.into())
 }
 
-/// The numbers of the pipes' ends, for a child that cannot own them.
+/// The raw descriptors of the pipes' write ends, for a child that cannot own them.
 pub(in super::super) fn numbers(ends: &Ends) -> [RawFd; 2] {
     let [out, err] = ends;
     [out.as_raw_fd(), err.as_raw_fd()]

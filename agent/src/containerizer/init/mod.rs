@@ -1,11 +1,11 @@
-//! The first process of a container: it starts the task or one more program, keeps its output, and
-//! reports to the launcher.
+//! The first process of a container: it starts the task or an additional program, captures its
+//! output, and reports to the launcher.
 //!
-//! - `task`: a container's init. `exec`: that of one more program in a running container.
-//!   `shared_pid`: that of a process namespace which several containers share.
-//! - `process`: what all of them do alike, reaping above all.
-//! - `next`: an init may serve another container, and `sealed` makes that cheaper. `logs`: stdout and stderr; `tree`:
-//!   processes without a namespace around them.
+//! - `task`: a container's init. `exec`: the init of an additional program in a running container.
+//!   `shared_pid`: the init of a PID namespace that several containers share.
+//! - `process`: code common to all of them, mainly reaping.
+//! - `next`: an init can be reused for another container, and `sealed` makes that cheaper. `logs`:
+//!   stdout and stderr. `tree`: process trees without their own PID namespace.
 
 pub(super) mod exec;
 mod logs;

@@ -1,4 +1,4 @@
-//! The next container of an init that serves one after another, as it arrives from the launcher.
+//! Receives the next container of a reusable init from the launcher.
 
 use std::io::IoSliceMut;
 use std::os::fd::{OwnedFd, RawFd};
@@ -10,10 +10,10 @@ use super::super::protocol::messages::{Launch, NEXT_LEN_MAX, Next};
 use super::super::sys;
 use super::super::sys::Entrance;
 
-/// Journal, lock, a group for each of six controllers, `/tmp` and sandbox.
+/// The journal, the lock, a cgroup for each of six controllers, `/tmp` and the sandbox.
 const PASSED_MAX: usize = 10;
 
-/// The next container of an init, as it arrives there.
+/// The next container of a reusable init, as received from the launcher.
 #[derive(Debug)]
 pub(super) struct Arrived {
     pub(super) launch: Launch,
@@ -23,13 +23,13 @@ pub(super) struct Arrived {
     pub(super) trees: Vec<OwnedFd>,
 }
 
-/// Waits for the next container. `None`: it is not needed any more.
+/// Waits for the next container. Returns `None` if the init is no longer needed.
 pub(super) fn wait(orders: RawFd) -> Option<Arrived> {
     let mut buffer = vec![0; NEXT_LEN_MAX];
     let mut control = nix::cmsg_space!([RawFd; PASSED_MAX]);
     let mut parts = [IoSliceMut::new(&mut buffer)];
     let flags = MsgFlags::MSG_CMSG_CLOEXEC;
-    // All signals are blocked: nothing interrupts this but the launcher's end.
+    // All signals are blocked, so only the launcher's exit interrupts this call.
     let received = recvmsg::<()>(orders, &mut parts, Some(&mut control), flags).ok()?;
     let mut passed = Vec::with_capacity(PASSED_MAX);
     for control in received.cmsgs().ok()? {

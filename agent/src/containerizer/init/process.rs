@@ -1,5 +1,5 @@
-//! What every first process does alike: it has its descriptors under fixed numbers, takes signals as
-//! orders, reaps everything and writes reports.
+//! Code common to all inits: they keep descriptors at fixed numbers, treat signals as commands,
+//! reap all children and write reports.
 
 use std::collections::BTreeSet;
 use std::os::fd::{AsFd, RawFd};
@@ -17,19 +17,19 @@ use super::super::sys::{Reaped, Stage, Usage, Wait};
 use super::logs::Logs;
 use super::tree;
 
-/// Where the launcher parks the write end of the report pipe.
+/// The descriptor at which the launcher places the write end of the report pipe.
 pub(in super::super) const REPORT_FD: RawFd = 3;
 
-/// Where an init that may serve again has its socket.
+/// The descriptor of a reusable init's socket to the launcher.
 pub(super) const ORDERS_FD: RawFd = JOURNAL_FD + 1;
 
-/// Where an init has its side of its task's terminal.
+/// The descriptor of the init's side of its task's terminal.
 pub(in super::super) const TERMINAL_FD: RawFd = JOURNAL_FD + 2;
 
-/// Where an init holds on to the first process of the namespace that it shares.
+/// The descriptor of the init's handle on the first process of a shared PID namespace.
 pub(in super::super) const SHARED_PID_FD: RawFd = JOURNAL_FD + 3;
 
-/// Where an init that may serve again has the mounts that each of its containers begins with.
+/// The descriptor of the mount namespace from which each container of a reusable init starts.
 pub(in super::super) const LASTING_MOUNTS_FD: RawFd = JOURNAL_FD + 4;
 
 /// Asks an init to pass SIGTERM on to its whole tree.
@@ -37,31 +37,32 @@ pub(in super::super) const TERMINATE: Signal = Signal::SIGTERM;
 /// Asks an init to kill its whole tree.
 pub(in super::super) const DESTROY: Signal = Signal::SIGINT;
 
-/// How a first process reaches everything that its program has begun.
+/// How an init signals all processes that its program has started.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Reach {
-    /// It is the first of its own pid namespace, and everything else in there is meant.
+    /// The init is PID 1 of its own namespace and signals every other process in it.
     Namespace,
-    /// As the tree of processes below it.
+    /// It signals its descendants.
     Tree,
-    /// As the program's process group and the tree below it.
+    /// It signals the program's process group and its own descendants.
     GroupAndTree,
-    /// As the program's process group alone: other processes cannot be listed. What has left the
-    /// group ends with the container.
+    /// It signals only the program's process group, because other processes cannot be listed.
+    /// Processes that left the group are killed with the container.
     Group,
 }
 
-/// How a first process takes orders.
+/// How an init handles the signals that it receives as commands.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Ordered {
-    /// Processes that it can see may not give any.
+    /// Whether to ignore signals from processes inside its PID namespace.
     pub(super) only_outside: bool,
-    /// What its program alone gets when it is to end; `None`: all that runs there gets SIGTERM.
+    /// The signal that stops the program, sent to the main process only; `None`: every process gets
+    /// SIGTERM.
     pub(super) stop_signal: Option<i32>,
 }
 
 impl Reach {
-    /// Passes SIGTERM on.
+    /// Forwards SIGTERM.
     fn terminate(self, main: Pid) {
         match self {
             Self::Namespace => drop(kill(Pid::from_raw(-1), Signal::SIGTERM)),
@@ -85,7 +86,7 @@ impl Reach {
     }
 }
 
-/// Reaps every child that has ended; false when none is left that could.
+/// Reaps every child that has exited. Returns false if no children remain.
 pub(in super::super) fn reap_ended(mut on_ended: impl FnMut(&Reaped)) -> bool {
     loop {
         match sys::reap(Wait::Poll) {
@@ -96,8 +97,8 @@ pub(in super::super) fn reap_ended(mut on_ended: impl FnMut(&Reaped)) -> bool {
     }
 }
 
-/// Reaps until the program `main` has ended, then ends and reaps what it left. Its wait status and
-/// what all of them used.
+/// Reaps children until `main` has exited, then kills and reaps the remaining ones. Returns the
+/// wait status of `main` and the total resource usage.
 pub(super) fn watch(
     main: Pid,
     reach: Reach,
@@ -118,13 +119,13 @@ pub(super) fn watch(
             }
         });
         if !any_left {
-            // Without the main process among the reaped that cannot be, except for a kernel that
-            // lies; SIGKILL is the honest guess then.
+            // The main process must have been reaped unless the kernel misbehaves. SIGKILL is the
+            // best guess in that case.
             return (main_status.unwrap_or(libc::SIGKILL), usage);
         }
         if let Some(status) = main_status {
-            // A task is its main process, as with Mesos' command executor: what it left behind
-            // ends with it. Again and again, for what was forked meanwhile.
+            // As with Mesos' command executor, a task ends with its main process, and its remaining
+            // processes are killed. This repeats to catch processes forked in the meantime.
             reach.kill(main);
             if matches!(reach, Reach::Group) {
                 return (status, usage);
@@ -137,13 +138,14 @@ pub(super) fn watch(
         if let Some(logs) = &mut logs
             && pump_until_signal(&signals, logs).is_err()
         {
-            // Without a way to wait for both, the task's end is what matters.
+            // If output and signals cannot be awaited together, detecting the task's exit has
+            // priority.
             logs.drain();
         }
         let Ok((signal, sender)) = sys::wait_signal(&signals) else {
             continue;
         };
-        // Who is outside this pid namespace shows as sender 0.
+        // A sender outside this PID namespace appears as PID 0.
         let counts = !ordered.only_outside || sender == 0;
         if signal == TERMINATE as i32 && counts {
             match ordered.stop_signal {
@@ -156,8 +158,8 @@ pub(super) fn watch(
     }
 }
 
-/// Writes the rest of a program's output, and says how it ended. It does not count as a success if
-/// part of its output is missing.
+/// Writes a program's remaining output and builds its exit report. The program does not count as
+/// successful if part of its output is missing.
 pub(super) fn last_report((status, usage): (i32, Usage), logs: Option<&mut Logs>) -> Report {
     let lost = logs.and_then(|logs| {
         logs.drain();
@@ -172,8 +174,8 @@ pub(super) fn last_report((status, usage): (i32, Usage), logs: Option<&mut Logs>
     }
 }
 
-/// Whether nobody reads reports any more. It was asked to be told of the launcher's end, but that
-/// may have been before.
+/// Whether the report pipe has no reader. The launcher may have exited before the parent-death
+/// signal was requested.
 pub(super) fn launcher_is_gone() -> bool {
     let reports = sys::borrow_fd(REPORT_FD);
     let mut pipe = [PollFd::new(reports, PollFlags::empty())];
@@ -185,7 +187,8 @@ pub(super) fn launcher_is_gone() -> bool {
     polled.is_ok() && broken
 }
 
-/// The number of this process as the host counts. Before it leaves the launcher's mounts.
+/// This process's PID in the host's namespace. Call it before leaving the launcher's mount
+/// namespace.
 pub(super) fn number_outside(in_pid_namespace: bool) -> Result<i32, Errno> {
     if !in_pid_namespace {
         return Ok(getpid().as_raw());
@@ -196,7 +199,7 @@ pub(super) fn number_outside(in_pid_namespace: bool) -> Result<i32, Errno> {
     number.ok_or(Errno::ESRCH)
 }
 
-/// Enters this process in the journal as the first of a container.
+/// Records this process in the journal as the init of a container.
 pub(super) fn be_born(container: u128, pid: i32, pid_namespace: bool) -> Result<(), Errno> {
     let born = Report::Born(Born {
         pid,
@@ -206,7 +209,7 @@ pub(super) fn be_born(container: u128, pid: i32, pid_namespace: bool) -> Result<
     append(JOURNAL_FD, &born.encode(container))
 }
 
-/// Moves what the task writes until one of the blocked `signals` is there to be taken.
+/// Copies the task's output until one of the blocked `signals` is pending.
 fn pump_until_signal(signals: &SigSet, logs: &mut Logs) -> Result<(), Errno> {
     let flags = SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK;
     let arrival = SignalFd::with_flags(signals, flags)?;
@@ -223,8 +226,8 @@ fn pump_until_signal(signals: &SigSet, logs: &mut Logs) -> Result<(), Errno> {
         let arrived = waiting
             .first()
             .is_some_and(|first| first.any() == Some(true));
-        // Also when a signal has come: who writes without end must not hold back its own end, and
-        // who sends signals without end not its output.
+        // Copy output even if a signal is pending. Endless output must not delay termination, and
+        // endless signals must not delay output.
         logs.pump();
         if arrived {
             return Ok(());
@@ -232,7 +235,7 @@ fn pump_until_signal(signals: &SigSet, logs: &mut Logs) -> Result<(), Errno> {
     }
 }
 
-/// Writes one record: short enough to be written whole or not at all.
+/// Writes one record, which is short enough to be written atomically.
 pub(super) fn append(fd: RawFd, record: &[u8]) -> Result<(), Errno> {
     loop {
         match write(sys::borrow_fd(fd), record) {

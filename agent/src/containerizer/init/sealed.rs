@@ -22,21 +22,22 @@ const MOUNTINFO_FD: RawFd = LASTING_MOUNTS_FD;
 /// Proof that this init is sealed.
 #[derive(Debug)]
 pub(in super::super) struct Sealed {
-    /// Its `/sys` must stay read-only.
+    /// Whether its `/sys` must stay read-only.
     guards_sys: bool,
 }
 
 impl Sealed {
-    /// Whether containers with these mounts and privileges leave nothing in their mounts.
+    /// Whether containers with these mounts and privileges leave the mount namespace unchanged.
     pub(super) fn is_possible(mounts: &Mounts, hardening: &Hardening) -> bool {
         hardening.denies_sys_admin() && !mounts.has_own()
     }
 
-    /// Applies to this process what its tasks can inherit, and removes that from `hardening`.
+    /// Applies to this process the hardening that its tasks can inherit, and removes that from
+    /// `hardening`.
     pub(super) fn new(hardening: &mut Hardening) -> Result<Self, (Stage, Errno)> {
         let guards_sys = std::mem::take(&mut hardening.sys_read_only);
         if guards_sys {
-            // Again, for mounts that have arrived since the first task began.
+            // Repeated for mounts that have appeared since the first task started.
             sys::make_sys_read_only().map_err(|errno| (Stage::Sys, errno))?;
         }
         let flags = OFlag::O_RDONLY | OFlag::O_CLOEXEC;
@@ -49,8 +50,8 @@ impl Sealed {
         Ok(Self { guards_sys })
     }
 
-    /// Whether it must not serve another container: a mount has arrived from the host, which may
-    /// be writable and below `/sys`, and its filter keeps it from changing that.
+    /// Whether this init must not be reused. A mount has propagated from the host; it may be
+    /// writable and below `/sys`, and the seccomp filter prevents the init from changing that.
     pub(super) fn is_spoiled(&self) -> bool {
         let mut mountinfo = [PollFd::new(
             sys::borrow_fd(MOUNTINFO_FD),

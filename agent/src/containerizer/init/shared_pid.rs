@@ -1,4 +1,4 @@
-//! The first process of a process namespace that several containers share.
+//! The init of a PID namespace that several containers share.
 
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
@@ -11,11 +11,11 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use super::super::sys;
 use super::process::reap_ended;
 
-/// Lives the life of a first process: reaps what nobody else does, until it is not needed.
+/// Runs the namespace's init: reaps orphans until the namespace is no longer needed.
 pub(in super::super) fn be_first(held: OwnedFd) -> ! {
     sys::close_all_but(vec![0, 1, 2, held.as_raw_fd()]);
     let _ = prctl::set_name(c"allot-pod");
-    // As an init's: nothing in its namespace may get at this program's file or memory.
+    // As for any init, processes in the namespace must not access this program's file or memory.
     let _ = prctl::set_dumpable(false);
     let mut children = SigSet::empty();
     children.add(Signal::SIGCHLD);
@@ -32,7 +32,8 @@ pub(in super::super) fn be_first(held: OwnedFd) -> ! {
         let [held, _] = waiting;
         match polled {
             Err(Errno::EINTR) => continue,
-            // Nothing is ever written: there is something to read once nobody could write any more.
+            // Nothing is ever written to the pipe, so it becomes readable only when all writers
+            // have closed it.
             Ok(_) if held.any() != Some(true) => {}
             Ok(_) | Err(_) => sys::exit_now(0),
         }

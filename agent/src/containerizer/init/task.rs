@@ -1,7 +1,8 @@
-//! The first process of a container: sets up isolation, starts the task, reaps everything and
-//! reports how it ended. It is a fork of the launcher that never executes anything, so that a
-//! task costs a few dozen KiB of memory beside its own. Where it can, it then serves the next
-//! container ([`super::next`]).
+//! The first process of a container: sets up isolation, starts the task, reaps all children and
+//! reports the task's exit.
+//!
+//! It is a fork of the launcher that never calls exec, so it adds only a few dozen KiB to a task's
+//! memory. Where possible, it is then reused for the next container ([`super::next`]).
 
 use std::ffi::OsStr;
 use std::os::fd::OwnedFd;
@@ -34,47 +35,48 @@ use super::process::{
 };
 use super::sealed::Sealed;
 
-/// What one init is for.
+/// The parameters and state of one container's init.
 #[derive(Debug)]
 pub(in super::super) struct Init {
     /// The container's uuid, for reports.
     pub(in super::super) container: u128,
     pub(in super::super) task: TaskPlan,
-    /// The bounds of stdout and stderr.
+    /// The settings of stdout and stderr.
     pub(in super::super) logs: [Bound; 2],
-    /// What it mounts first; `None` where it has the machine's mounts.
+    /// The mounts that the init sets up first; `None` if the container uses the host's mounts.
     pub(in super::super) mounts: Option<Mounts>,
-    /// What it makes first, where the agent is not root.
+    /// The user namespace that the init creates first if the agent is not root.
     pub(in super::super) user_namespace: Option<UserNamespace>,
-    /// The network that it enters; `None`: the launcher's.
+    /// The network namespace to enter; `None`: the launcher's.
     pub(in super::super) network: Option<OwnedFd>,
-    /// The IPC namespace of its group, which it enters.
+    /// The task group's IPC namespace, which the init enters.
     pub(in super::super) ipc: Option<OwnedFd>,
-    /// What the container calls its machine, if not as that does itself.
+    /// The container's host name, if it differs from the host's.
     pub(in super::super) hostname: Option<String>,
-    /// What its program alone gets to end kindly; `None`: all that runs there gets SIGTERM.
+    /// The signal for a graceful stop, sent to the main process only; `None`: every process gets
+    /// SIGTERM.
     pub(in super::super) stop_signal: Option<i32>,
-    /// The size of the terminal that the task is to have.
+    /// The size of the task's terminal, if it has one.
     pub(in super::super) terminal: Option<WindowSize>,
-    /// Whether this process is the first of its own pid namespace.
+    /// Whether this process is PID 1 of its own namespace.
     pub(in super::super) pid_namespace: bool,
-    /// It is in a shared pid namespace, whose first process lives as long as this is open.
+    /// Set in a shared PID namespace, whose first process lives as long as this descriptor is open.
     pub(in super::super) shared_pid: Option<OwnedFd>,
-    /// The launcher that the container ends with; `None`: it outlives it.
+    /// The launcher whose exit kills the container; `None`: the container survives the launcher.
     pub(in super::super) bound_to: Option<Pid>,
-    /// Soft and hard limit of open files as tasks get them.
+    /// The soft and hard limits on open files for tasks.
     pub(in super::super) open_files: (u64, u64),
-    /// Where the next container comes from; `None`: it serves one.
+    /// The socket on which the next container arrives; `None`: this init is not reused.
     pub(in super::super) orders: Option<OwnedFd>,
-    /// The namespaces that each container gets anew.
+    /// The namespaces that are recreated for each container.
     pub(in super::super) renewed: CloneFlags,
     /// Set from its second container on, if its containers share their mounts.
     pub(in super::super) sealed: Option<Sealed>,
-    /// The number of this process as the host counts, once it is known.
+    /// This process's PID in the host's namespace, once it is known.
     pub(in super::super) number: Option<i32>,
 }
 
-/// The bounds that a launch puts to stdout and stderr.
+/// The stdout and stderr settings of a launch.
 pub(in super::super) fn bounds(launch: &Launch) -> [Bound; 2] {
     let bound = |size_max, files_max| Bound {
         size_max,
@@ -95,17 +97,17 @@ pub(in super::super) fn bounds(launch: &Launch) -> [Bound; 2] {
 }
 
 impl Init {
-    /// Lives the life of an init; never returns to the launcher's code.
+    /// Runs the init; never returns to the launcher's code.
     pub(in super::super) fn run(mut self, stack: &mut ChildStack) -> ! {
-        // Before the launcher's lock is let go with its other descriptors: whoever gets the lock
-        // finds every init in the journal.
+        // This precedes closing the launcher's lock with its other descriptors, so the next holder
+        // of the lock finds every init in the journal.
         let born = self.enter_journal();
         let may_seal = (self.mounts.as_ref())
             .is_some_and(|mounts| Sealed::is_possible(mounts, self.task.hardening()));
         let apart = self.enter_user_namespace();
-        // Before its files, some of which tell of the network.
+        // The network comes before the mounts, because some mounted files describe it.
         let mounted = apart.and_then(|()| self.enter_network());
-        // Volumes come as descriptors, so they are mounted before these are closed.
+        // Volumes arrive as descriptors, so they are mounted before the descriptors are closed.
         let mounted = mounted.and_then(|()| self.mount());
         let mut kept = vec![0, 1, 2, REPORT_FD, JOURNAL_FD];
         kept.extend(self.task.descriptors());
@@ -121,13 +123,14 @@ impl Init {
             }
         });
         if let Some(shared_pid) = &self.shared_pid {
-            // Nothing has that number that is still needed here.
+            // No descriptor that is still needed has that number.
             let _ = shared_pid
                 .try_clone()
                 .map(|shared_pid| sys::park_fd(shared_pid, SHARED_PID_FD));
             kept.push(SHARED_PID_FD);
         }
-        // The launcher's socket, above all: it must close when the launcher dies.
+        // Most importantly, this closes the launcher's socket, which must close when the launcher
+        // dies.
         sys::close_all_but(kept);
         let isolated = born.map_err(|errno| (Stage::Journal, errno)).and(mounted);
         let begun = isolated.and_then(|()| self.start(stack));
@@ -171,8 +174,8 @@ impl Init {
         Ok(())
     }
 
-    /// Mounts what the container has of its own; what lasts beyond it, where this init may serve
-    /// another one.
+    /// Sets up the container's mounts. If this init is reusable, returns the mount namespace with
+    /// the mounts that outlast the container.
     fn mount(&mut self) -> Result<Option<OwnedFd>, (Stage, Errno)> {
         let Some(mounts) = &mut self.mounts else {
             return Ok(None);
@@ -191,8 +194,8 @@ impl Init {
         Ok(lasting)
     }
 
-    /// Sees a container through to its end; ends itself when there was none. Returns whether
-    /// another one may follow.
+    /// Supervises a container until it exits, or exits if it failed to start. Returns whether this
+    /// init can be reused.
     fn serve(&mut self, begun: Result<(Pid, Logs), (Stage, Errno)>) -> bool {
         self.task.close_entrances();
         match begun {
@@ -211,7 +214,8 @@ impl Init {
                 let report = last_report(ended, Some(&mut logs));
                 let is_spoiled = self.sealed.as_ref().is_some_and(Sealed::is_spoiled);
                 if is_spoiled {
-                    // Before the report, after which the launcher may send the next container.
+                    // Close the socket before the report, after which the launcher may send the
+                    // next container.
                     drop(sys::adopt_fd(ORDERS_FD));
                 }
                 self.report(report);
@@ -230,7 +234,7 @@ impl Init {
         }
     }
 
-    /// Becomes the init of another container, isolated like the last.
+    /// Becomes the init of another container with the same isolation as the previous one.
     fn take(&mut self, arrived: Arrived, may_seal: bool) -> Result<(), (Stage, Errno)> {
         let Arrived {
             launch,
@@ -239,12 +243,12 @@ impl Init {
             lock,
             trees,
         } = arrived;
-        // It may be another file by now.
+        // The journal may have been replaced by another file.
         let _ = sys::park_fd(journal, JOURNAL_FD);
         let uuid = uuid::Uuid::try_parse(&launch.name).map(|id| id.as_u128());
         self.container = uuid.map_err(|_| (Stage::Journal, Errno::EINVAL))?;
         self.logs = bounds(&launch);
-        // The launcher has laid it out as well, and would have refused what cannot be.
+        // The launcher has already built the same plan and would have rejected an invalid one.
         let mut hardening = self.task.hardening().clone();
         if may_seal && self.sealed.is_none() {
             self.sealed = Some(Sealed::new(&mut hardening)?);
@@ -279,7 +283,8 @@ impl Init {
         Ok(())
     }
 
-    /// An init that the next launcher could not find must not begin anything.
+    /// Records this init in the journal. An init that the next launcher could not find must not
+    /// start anything.
     fn enter_journal(&mut self) -> Result<(), Errno> {
         let pid = match self.number {
             Some(number) => number,
@@ -292,7 +297,7 @@ impl Init {
     fn start(&self, stack: &mut ChildStack) -> Result<(Pid, Logs), (Stage, Errno)> {
         let _ = prctl::set_name(c"allot-init");
         if self.bound_to.is_some() {
-            // With the first process of a pid namespace, all others die.
+            // Killing PID 1 of a namespace kills all its other processes.
             let signal = if self.pid_namespace {
                 Signal::SIGKILL
             } else {
@@ -301,8 +306,8 @@ impl Init {
             let _ = prctl::set_pdeathsig(signal);
         }
         if self.is_in_pid_namespace() || self.stop_signal.is_some() {
-            // A task of root sees this process: it must not get at this program's file or
-            // memory through `/proc/1` (runc's CVE-2019-5736).
+            // A root task can see this process and must not access this program's file or memory
+            // through `/proc/1` (runc's CVE-2019-5736).
             let _ = prctl::set_dumpable(false);
         }
         if !self.pid_namespace {
@@ -317,16 +322,16 @@ impl Init {
         self.spawn(stack)
     }
 
-    /// What is in this process' namespace cannot send it orders, and does not number processes as
-    /// the host does.
+    /// Whether this process is in a container's PID namespace. If so, it ignores signals from
+    /// inside, and its PIDs differ from the host's.
     const fn is_in_pid_namespace(&self) -> bool {
         self.pid_namespace || self.shared_pid.is_some()
     }
 
-    /// Whether the launcher ended before this process asked to be told of it.
+    /// Whether the launcher exited before this process requested the parent-death signal.
     fn has_lost(&self, launcher: Pid) -> bool {
         if self.shared_pid.is_some() {
-            // From inside, every parent outside has the number 0.
+            // Inside a PID namespace, any parent outside it has PID 0.
             launcher_is_gone()
         } else {
             getppid() != launcher
@@ -351,8 +356,8 @@ impl Init {
 
     fn report(&self, report: Report) {
         let record = report.encode(self.container);
-        // For whoever comes after, first. Room was reserved; should it fail all the same, the
-        // launcher still hears of it.
+        // Write the journal first, for a later launcher. Space was reserved; if the write still
+        // fails, the current launcher receives the report anyway.
         let _ = append(JOURNAL_FD, &record);
         // A launcher that is gone needs no report.
         let _ = append(REPORT_FD, &record);

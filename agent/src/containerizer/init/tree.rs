@@ -1,4 +1,4 @@
-//! Process trees without a namespace around them: found through `/proc`, signalled as a whole.
+//! Process trees without their own PID namespace: found through `/proc` and signalled as a whole.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -6,7 +6,8 @@ use std::fs;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-/// Every descendant of `root`, itself excluded, except `spared` ones and what is below them.
+/// Every descendant of `root`, excluding `root` itself, the `spared` processes and their
+/// descendants.
 pub(in super::super) fn descendants(root: Pid, spared: &BTreeSet<i32>) -> BTreeSet<i32> {
     let mut found = BTreeSet::new();
     let mut open = vec![root.as_raw()];
@@ -32,21 +33,22 @@ fn children(parent: i32) -> Vec<i32> {
                 list.split_ascii_whitespace()
                     .filter_map(|pid| pid.parse::<i32>().ok()),
             ),
-            // The thread ended meanwhile, or this kernel was built without that file.
+            // The thread has exited, or this kernel was built without that file.
             Err(_) => all.extend(children_by_scan(parent)),
         }
     }
     all
 }
 
-/// The same by looking at every process.
+/// Finds the children of a process by scanning all processes.
 fn children_by_scan(parent: i32) -> Vec<i32> {
     let Ok(processes) = fs::read_dir("/proc") else {
         return Vec::new();
     };
     let parent_of = |pid: i32| -> Option<i32> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // The name in parentheses may hold anything; the state and the parent follow the last one.
+        // The name in parentheses may contain any character. The state and the parent follow the
+        // last parenthesis.
         let (_, rest) = stat.rsplit_once(')')?;
         rest.split_ascii_whitespace().nth(1)?.parse().ok()
     };
@@ -64,10 +66,10 @@ pub(super) fn signal_tree(root: Pid, signal: Signal, spared: &BTreeSet<i32>) {
     }
 }
 
-/// Kills every descendant of `root` but the `spared`. Those that were forked meanwhile have
-/// `root` as their nearest subreaper and are met by the next call.
+/// Kills every descendant of `root` except the `spared`. Processes forked in the meantime have
+/// `root` as their nearest subreaper and are found by the next call.
 pub(in super::super) fn kill_tree(root: Pid, spared: &BTreeSet<i32>) {
-    // Stopped first, so that nothing forks away between being listed and being killed.
+    // Stop them first, so that no process can fork between being listed and being killed.
     let mut stopped = BTreeSet::new();
     for _ in 0..100 {
         let alive = descendants(root, spared);

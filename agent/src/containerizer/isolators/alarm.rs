@@ -1,7 +1,8 @@
-//! Whose limit of memory was hit, as cgroup v1 tells it.
+//! Detects which memory limit was hit, from cgroup v1's OOM notifications.
 //!
-//! The kernel tells every group below the one whose limit was hit. So this agent's own group is
-//! listened to as well: an alarm that it heard too came from above, and no container is to blame.
+//! The kernel notifies every cgroup below the one whose limit was hit. So the agent's own cgroup is
+//! monitored too: a notification that it also received came from an ancestor, and no container
+//! caused it.
 
 use std::fs;
 use std::io;
@@ -14,7 +15,8 @@ use super::cgroups::{Group, Short};
 use super::controller::{Controller, write_existing};
 use super::{Isolators, Version, memory};
 
-/// Counts the alarms of one group, without a thread: the launcher, which forks, must have none.
+/// Counts the OOM notifications of one cgroup. It uses no thread, because the launcher forks and
+/// must stay single-threaded.
 #[derive(Debug)]
 struct Ear {
     event: EventFd,
@@ -31,14 +33,14 @@ impl Ear {
         Ok(Self { event, n: 0 })
     }
 
-    /// How many came so far.
+    /// The number of notifications so far.
     fn count(&mut self) -> u64 {
         self.n += self.event.read().unwrap_or(0);
         self.n
     }
 }
 
-/// The alarms that came from above the containers of an agent.
+/// The OOM notifications that came from cgroups above an agent's containers.
 #[derive(Debug, Default)]
 pub(super) struct Above(Option<Ear>);
 
@@ -48,13 +50,13 @@ impl Above {
     }
 }
 
-/// The alarms of one container; readable when there is one.
+/// The OOM notifications of one container. Its descriptor is readable when one is pending.
 #[derive(Debug)]
 pub(in super::super) struct Alarm {
     ear: Ear,
-    /// How many had come from above before.
+    /// The number of ancestor notifications when monitoring started.
     above: u64,
-    /// What had happened before anybody listened, as far as the group tells.
+    /// The cause of an OOM kill before monitoring started, as far as the cgroup's counters show.
     before: Option<Short>,
 }
 
@@ -65,14 +67,14 @@ impl AsFd for Alarm {
 }
 
 impl Isolators {
-    /// Listens for the limit of a container; `None` where nobody needs to.
+    /// Starts monitoring a container's memory limit; `None` if no monitoring is needed.
     pub(in super::super) fn alarm(&mut self, group: &Group) -> io::Result<Option<Alarm>> {
         let Some((Version::V1, path)) = &group.memory else {
             return Ok(None);
         };
         if self.above.0.is_none() {
             let ours = self.host.cgroups.root_of(Controller::Memory);
-            // Without it every alarm is taken for a container's own.
+            // If this fails, every notification is attributed to the container.
             self.above.0 = Ear::of(ours).ok();
         }
         let above = self.above.count();
@@ -81,7 +83,8 @@ impl Isolators {
         Ok(Some(Alarm { ear, above, before }))
     }
 
-    /// Who ran out of memory when the kernel killed a process of the container.
+    /// Whether the container or the machine ran out of memory when the kernel killed one of the
+    /// container's processes.
     pub(in super::super) fn who_was_short(&mut self, alarm: &mut Alarm) -> Short {
         if let Some(short) = alarm.before {
             return short;
@@ -95,7 +98,7 @@ impl Isolators {
 
     /// Whether the limit of the container itself was hit.
     pub(in super::super) fn is_own(&mut self, alarm: &mut Alarm) -> bool {
-        // In this order: the kernel tells from above to below.
+        // Read in this order, because the kernel notifies ancestors before descendants.
         let heard = alarm.ear.count();
         heard > self.above.count().saturating_sub(alarm.above)
     }

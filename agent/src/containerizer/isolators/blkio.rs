@@ -1,7 +1,8 @@
-//! `cgroups/blkio`: a task's part of contended disks, by the cpus it asked for.
+//! `cgroups/blkio`: a task's share of contended disk I/O, proportional to the cpus that it
+//! requested.
 //!
-//! On request only: it needs a disk scheduler that weighs (BFQ on v1), and costs a group more
-//! for each launch on v1.
+//! Not a default: it needs a disk scheduler that supports weights (BFQ on v1), and on v1 it costs
+//! one more cgroup for each launch.
 
 use super::super::protocol::messages::Launch;
 use super::controller::{Controller, disk_weight};
@@ -20,7 +21,7 @@ impl Isolate for Blkio {
     fn probe(&mut self, host: &mut Host) -> Result<String, IsolatorProbeError> {
         let (version, at) = host.cgroups.add(Controller::Blkio)?;
         let file = disk_weight(version);
-        // Groups of their own have it; the root of a hierarchy need not.
+        // Child cgroups have the file, but the root of a hierarchy may not.
         if !host.cgroups.offers(Controller::Blkio, file) {
             host.cgroups.drop(Controller::Blkio);
             return Err(IsolatorProbeError::NoDiskWeight { file });

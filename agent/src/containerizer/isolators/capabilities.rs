@@ -1,5 +1,5 @@
-//! `linux/capabilities`: root's powers cut down to what programs in containers need, and given
-//! by name to tasks that ask, as far as the operator allows.
+//! `linux/capabilities`: limits root to the capabilities that programs in containers need, and
+//! grants named capabilities on request, within the operator's limit.
 
 use std::fs;
 
@@ -21,14 +21,14 @@ const NAMESPACED: u64 = isolation::Capabilities::DEFAULT.bits() | 1 << 2 | 1 << 
 
 #[derive(Debug)]
 pub(super) struct Capabilities {
-    /// What tasks may gain at most.
+    /// The most capabilities that tasks may gain.
     bounding: u64,
-    /// What a task that asks for nothing starts with, when it runs as root.
+    /// The initial capabilities of a root task that requests none.
     effective: u64,
-    /// What the launcher itself has.
+    /// The launcher's effective capabilities.
     own: u64,
     last: u32,
-    /// What bounds the launcher itself.
+    /// The launcher's bounding set.
     inherited: u64,
     /// Images get `NET_RAW` by default, if `bounding` has it.
     images_ping: bool,
@@ -46,10 +46,10 @@ impl Capabilities {
         }
     }
 
-    /// For the root of a user namespace, who begins with all of them there.
+    /// The isolator for the root of a user namespace, which starts with all capabilities there.
     ///
     /// # Errors
-    /// A clause.
+    /// The reason, as a clause.
     pub(super) fn in_user_namespace(set_up: &SetUp) -> Result<Self, LastCapabilityError> {
         Ok(Self {
             own: u64::MAX,
@@ -79,10 +79,10 @@ impl Capabilities {
             some => some,
         };
         let dropped = wish.map_or(0, |c| c.dropped_capabilities);
-        // As with Docker: nothing but what is added, after all was dropped.
+        // As in Docker, a task that drops all capabilities has only those that it adds.
         let effective = (effective & !dropped) | added;
         let bounding = bounding.map(|bounding| (bounding & !dropped) | added);
-        // As in Mesos, one set alone stands for both.
+        // As in Mesos, if only one set is given, it is used for both.
         let bounding = bounding.unwrap_or(effective);
         let beyond = (bounding | effective) & !given & !harmless;
         if beyond != 0 {
@@ -140,8 +140,8 @@ impl Isolate for Capabilities {
         }
         self.last = last()?;
         self.effective &= self.own & self.bounding;
-        // Once for all containers: the set that bounds a program's gains is inherited, and this
-        // process runs none. Forty calls for each launch otherwise.
+        // Set the bounding set once for all containers: it is inherited, and this process executes
+        // no program. Otherwise each launch would need forty system calls.
         let all = sys::Capabilities {
             bounding: self.bounding,
             effective: 0,

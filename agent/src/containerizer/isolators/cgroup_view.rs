@@ -1,5 +1,5 @@
-//! The `/sys/fs/cgroup` of a container with an image: its own groups, read-only, at the top of each
-//! hierarchy. That is where the JVM, Go, Node.js and scripts look for their limits.
+//! The `/sys/fs/cgroup` of a container with an image: its own cgroups, read-only, at the top of
+//! each hierarchy. The JVM, Go, Node.js and scripts read their limits there.
 
 use std::fs::{self, File};
 use std::os::fd::{AsFd, OwnedFd};
@@ -74,7 +74,7 @@ impl CgroupView {
         view
     }
 
-    /// Takes the groups while the host's mounts are still there.
+    /// Clones the cgroups' mounts while the host's mounts are still visible.
     pub(super) fn open(&self) -> Result<Opened<'_>, Errno> {
         let mut trees = Vec::with_capacity(self.groups.len());
         for (mount, group) in &self.groups {

@@ -1,8 +1,8 @@
-//! cgroup hierarchies and the group of one container in each.
+//! The cgroup hierarchies and a container's cgroup in each.
 //!
-//! Groups lie at `<hierarchy>/allotment/<agent>/<container>`; nothing outside `allotment/<agent>`
-//! is ever touched, except that v2 wants controllers switched on along the way.
-//! In the hierarchy of the cpu controller, revocable containers use [`REVOCABLE`] instead.
+//! Cgroups are at `<hierarchy>/allotment/<agent>/<container>`. Nothing outside `allotment/<agent>`
+//! is ever modified, except that v2 requires controllers to be enabled in the ancestors. In the
+//! hierarchy of the cpu controller, revocable containers use [`REVOCABLE`] instead.
 //!
 //! Under systemd, the cgroup of a unit with `Delegate=yes` takes the place of `<hierarchy>`. It is
 //! not the agent's own unit: on v2, systemd before 254 cannot start a process in a unit whose
@@ -26,7 +26,7 @@ use super::spares::Spares;
 use super::spec::IsolationSpec;
 use super::{Version, memory};
 
-/// The group of ours in every hierarchy.
+/// Allotment's top-level cgroup in every hierarchy.
 const OURS: Top = Top {
     name: "allotment",
     unit: "allot-tasks.service",
@@ -41,7 +41,7 @@ const REVOCABLE: Top = Top {
 /// children cannot hold processes.
 const HOLDER: &str = "holder";
 
-/// A group that holds those of all agents.
+/// A top-level cgroup that contains the cgroups of all agents.
 #[derive(Debug, Clone, Copy)]
 struct Top {
     name: &'static str,
@@ -50,12 +50,12 @@ struct Top {
 }
 
 impl Top {
-    /// Where it can be in the hierarchy at `mount`: in its unit, and at the root.
+    /// Its possible paths in the hierarchy at `mount`: in its unit, and at the root.
     fn places(self, mount: &Path) -> [PathBuf; 2] {
         [mount.join(self.unit).join(self.name), mount.join(self.name)]
     }
 
-    /// Where new containers go. On v1, systemd does not manage every hierarchy.
+    /// Its path for new containers. On v1, systemd does not manage every hierarchy.
     fn place(self, mount: &Path) -> PathBuf {
         let [delegated, at_root] = self.places(mount);
         if mount.join(self.unit).is_dir() {
@@ -66,7 +66,7 @@ impl Top {
     }
 }
 
-/// One mounted hierarchy and which of our controllers it carries.
+/// One mounted hierarchy and the controllers that the agent uses in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Hierarchy {
     version: Version,
@@ -81,41 +81,41 @@ struct Hierarchy {
 pub(super) struct Cgroups {
     agent: String,
     hierarchies: Vec<Hierarchy>,
-    /// Every group of this agent that an earlier run left, in hierarchies that are not used any
-    /// more too: its containers may still be there.
+    /// This agent's cgroups from an earlier run, including those in hierarchies that are no longer
+    /// used. That run's containers may still be in them.
     earlier: Vec<(Version, PathBuf)>,
     /// This agent's group below [`REVOCABLE`], once a container has needed it.
     idle_root: Option<PathBuf>,
     spares: Spares,
 }
 
-/// The groups of one container, one per hierarchy.
+/// The cgroups of one container, one per hierarchy.
 #[derive(Debug)]
 pub(in super::super) struct Group {
     pub(super) paths: Vec<(Version, PathBuf)>,
     pub(super) memory: Option<(Version, PathBuf)>,
     pub(super) limit_bytes: u64,
-    /// What was written into it.
+    /// The settings that were written to the cgroups.
     pub(super) settings: Vec<Setting>,
-    /// Whether it may serve another container afterwards ([`super::spares`]).
+    /// Whether the cgroups may be reused for another container ([`super::spares`]).
     pub(super) may_keep: bool,
 }
 
-/// What the memory controller has to tell about an ended container.
+/// The memory controller's report on a terminated container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in super::super) struct MemoryVerdict {
-    /// Set when the kernel killed a process for want of memory: whose there was too little of.
+    /// The cause, if the kernel's OOM killer killed a process.
     pub(in super::super) short: Option<Short>,
     pub(in super::super) limit_bytes: u64,
     pub(in super::super) peak_bytes: Option<u64>,
 }
 
-/// Who ran out of memory.
+/// The cause of an OOM kill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in super::super) enum Short {
-    /// The container: it reached its limit.
+    /// The container reached its own limit.
     Container,
-    /// The machine, or a group above this agent's.
+    /// The machine, or a cgroup above this agent's, ran out of memory.
     Machine,
 }
 
@@ -131,7 +131,7 @@ impl Cgroups {
         }
     }
 
-    /// Those of one agent; none yet, but for what an earlier run left.
+    /// The cgroups of one agent. Initially there are only those that an earlier run left.
     pub(super) fn of(agent: &str) -> Self {
         let v1 = hierarchy::of_v1().into_iter();
         let mounts = v1.map(|(mount, _)| (Version::V1, mount));
@@ -153,7 +153,7 @@ impl Cgroups {
         }
     }
 
-    /// The groups that an earlier run made for a container; `None` when there are none.
+    /// The cgroups that an earlier run created for a container, if any.
     pub(super) fn adopt(&self, container: &str) -> Option<Group> {
         let mut group = Group {
             paths: Vec::with_capacity(self.earlier.len()),
@@ -176,11 +176,11 @@ impl Cgroups {
         (!group.paths.is_empty()).then_some(group)
     }
 
-    /// Finds the hierarchy of a controller and makes this agent's group in it; its version and a
-    /// word on where it is.
+    /// Finds a controller's hierarchy and creates this agent's cgroup in it. Returns the version
+    /// and a description of the location.
     ///
     /// # Errors
-    /// Why it may not be used, as a clause.
+    /// The reason why the controller cannot be used, as a clause.
     pub(super) fn add(
         &mut self,
         controller: Controller,
@@ -213,7 +213,7 @@ impl Cgroups {
         Ok((version, format!("cgroup {version_name}, {below}")))
     }
 
-    /// Does without a controller after all.
+    /// Stops using a controller that was added.
     pub(super) fn drop(&mut self, controller: Controller) {
         for hierarchy in &mut self.hierarchies {
             hierarchy.controllers.retain(|known| *known != controller);
@@ -238,8 +238,8 @@ impl Cgroups {
         self.root_of(controller).join(file).exists()
     }
 
-    /// Makes the groups of one container and writes its settings; `None` without hierarchies.
-    /// Groups that are out of the container's reach can be reused.
+    /// Creates a container's cgroups and writes its settings; `None` without hierarchies. Cgroups
+    /// that the container cannot modify can be reused.
     ///
     /// # Errors
     /// The file that could not be written and why, as a clause.
@@ -299,23 +299,24 @@ impl Cgroups {
         Ok(Some(group))
     }
 
-    /// A container is over that left this group as it found it; gives it back when it is not kept
-    /// for another.
+    /// Keeps the unmodified cgroups of a terminated container for reuse. Returns them if they are
+    /// not kept.
     pub(super) fn keep(&mut self, group: Group) -> Option<Group> {
         self.spares.keep(group)
     }
 
-    /// Removes groups that were kept for long enough; those that the kernel does not remove now.
+    /// Removes spare cgroups that have been idle too long. Returns those that the kernel cannot
+    /// remove yet.
     pub(super) fn trim(&mut self) -> Vec<Group> {
         self.spares.trim()
     }
 
-    /// Whether groups are kept.
+    /// Whether any cgroups are kept for reuse.
     pub(super) const fn has_spares(&self) -> bool {
         !self.spares.is_empty()
     }
 
-    /// Removes this agent's groups, once no container is left in them.
+    /// Removes this agent's cgroups. Call it once no container is left in them.
     pub(super) fn tear_down(&self) {
         self.remove_leftovers(&BTreeSet::new());
         for root in self.roots() {
@@ -323,7 +324,7 @@ impl Cgroups {
         }
     }
 
-    /// This agent's groups, old and new.
+    /// This agent's cgroups, from this run and earlier ones.
     fn roots(&self) -> BTreeSet<&Path> {
         let earlier = self.earlier.iter().map(|(_, root)| root.as_path());
         let now = self.hierarchies.iter().map(|h| h.root.as_path());
@@ -333,7 +334,7 @@ impl Cgroups {
             .collect()
     }
 
-    /// Kills and removes whatever containers this agent's groups hold, but for the spared ones.
+    /// Kills and removes all containers in this agent's cgroups, except the `spared`.
     pub(super) fn remove_leftovers(&self, spared: &BTreeSet<String>) {
         let groups = self.roots().into_iter().flat_map(subgroups);
         let leftovers: Vec<PathBuf> = groups
@@ -342,7 +343,7 @@ impl Cgroups {
                 name.is_none_or(|name| !spared.contains(name))
             })
             .collect();
-        // Killed processes leave their groups a little later; two seconds are plenty.
+        // Killed processes leave their cgroups after a short delay; two seconds is ample.
         for _ in 0..200 {
             leftovers.iter().for_each(|group| kill_members(group));
             if !leftovers.iter().any(|group| is_populated(group)) {
@@ -351,8 +352,8 @@ impl Cgroups {
             thread::sleep(Duration::from_millis(10));
         }
         for group in leftovers.iter().filter(|group| !is_populated(group)) {
-            // With the groups that containers made in it. Who cannot be killed keeps it, and who was
-            // just killed does for a moment.
+            // This includes cgroups that containers created inside it. An unkillable process keeps
+            // the cgroup busy, and so, briefly, does one that was just killed.
             let _ = library::remove_tree(group);
         }
     }
@@ -384,14 +385,14 @@ impl Hierarchy {
         Ok(idle.root)
     }
 
-    /// Makes this agent's group, for containers to be limited by `controller` in it.
+    /// Creates this agent's cgroup so that `controller` can limit the containers in it.
     fn prepare(&self, controller: Controller) -> Result<(), CgroupSetupError> {
         let made = library::create(controller, self.version, &self.root);
         made.map_err(|error| CgroupSetupError::io("create", &self.root, error))?;
         let (Version::V2, Some(name)) = (self.version, controller.v2()) else {
             return Ok(());
         };
-        // The mount or the delegated unit. Nothing above it is ours to change.
+        // The mount or the delegated unit. The agent must not change anything above it.
         let top = self.root.ancestors().nth(2).unwrap_or(&self.mount);
         if top != self.mount {
             library::move_members(top, HOLDER).map_err(|error| CgroupSetupError::MoveToLeaf {
@@ -419,7 +420,7 @@ impl Hierarchy {
     }
 }
 
-/// Removes an agent's group in one hierarchy, and the one above where no other agent has any.
+/// Removes an agent's cgroup in one hierarchy, and its parent if no other agent uses that.
 fn tear_down(root: &Path) {
     let _ = library::remove(root);
     if let Some(ours) = root.parent() {
@@ -428,14 +429,14 @@ fn tear_down(root: &Path) {
 }
 
 impl Group {
-    /// The files through which a process moves itself into these groups.
+    /// The files through which a process moves itself into these cgroups.
     pub(in super::super) fn entrances(&self) -> Vec<Entrance> {
         let entrance = |group| CString::new(entrance(group).into_os_string().into_encoded_bytes());
         let paths = self.paths.iter().filter_map(|group| entrance(group).ok());
         paths.map(Entrance::Path).collect()
     }
 
-    /// The same, open.
+    /// Opens the files through which a process moves itself into these cgroups.
     ///
     /// # Errors
     /// The file that could not be opened and why, as a clause.
@@ -450,13 +451,13 @@ impl Group {
         self.paths.iter().map(open).collect()
     }
 
-    /// Whether somebody has to look when the memory limit is hit: on v2 the kernel ends the whole
-    /// group by itself.
+    /// Whether the launcher must act when the memory limit is hit. On v2 the kernel kills the whole
+    /// cgroup by itself.
     pub(in super::super) const fn needs_watch(&self) -> bool {
         matches!(&self.memory, Some((Version::V1, _)))
     }
 
-    /// What became of the memory limit.
+    /// The container's memory limit, peak usage and OOM status.
     pub(in super::super) fn memory_verdict(&self) -> Option<MemoryVerdict> {
         let (version, path) = self.memory.as_ref()?;
         Some(MemoryVerdict {
@@ -466,14 +467,14 @@ impl Group {
         })
     }
 
-    /// That of its container.
+    /// The name of the container.
     pub(super) fn name(&self) -> String {
         let names = self.paths.iter().filter_map(|(_, path)| path.file_name());
         let name = names.map(|name| name.to_string_lossy().into_owned()).next();
         name.unwrap_or_default()
     }
 
-    /// Notes a limit of memory; false when it is not above the one that holds.
+    /// Records a raised memory limit. Returns false if it does not exceed the current one.
     pub(super) const fn grow(&mut self, limit_bytes: u64) -> bool {
         let grows = limit_bytes > self.limit_bytes;
         if grows {
@@ -482,7 +483,7 @@ impl Group {
         grows
     }
 
-    /// Writes a setting anew; what the kernel refuses stays as it was.
+    /// Updates a setting. If the kernel rejects it, the old value stays.
     pub(super) fn change(&mut self, setting: &Setting) {
         self.may_keep = false;
         for (version, path) in &self.paths {
@@ -490,8 +491,8 @@ impl Group {
         }
     }
 
-    /// Removes the groups; true when nothing is left of them. At once: the last process may still be
-    /// leaving, and the launcher has others to serve meanwhile.
+    /// Removes the cgroups; returns true if none is left. Does not wait: the last process may still
+    /// be exiting, and the launcher has other containers to serve.
     pub(in super::super) fn remove(&mut self) -> bool {
         self.paths.retain(|(_, path)| match library::remove(path) {
             Ok(()) => false,
@@ -505,7 +506,7 @@ impl Group {
         self.paths.iter().any(|(_, path)| is_populated(path))
     }
 
-    /// Kills whatever is still inside.
+    /// Kills all processes that are still inside.
     pub(in super::super) fn kill_members(&self) {
         for (_, path) in &self.paths {
             kill_members(path);
@@ -513,8 +514,8 @@ impl Group {
     }
 }
 
-/// v1's `tasks` takes one thread and needs no lock over all processes; v2 has only
-/// `cgroup.procs` for this.
+/// The file for joining a cgroup. v1's `tasks` moves one thread and needs no lock over all
+/// processes; v2 has only `cgroup.procs`.
 fn entrance((version, group): &(Version, PathBuf)) -> PathBuf {
     group.join(match version {
         Version::V1 => "tasks",
@@ -522,8 +523,8 @@ fn entrance((version, group): &(Version, PathBuf)) -> PathBuf {
     })
 }
 
-/// The hierarchy of a controller; v1 wins where it has the controller, as the kernel gives it to
-/// one of them only.
+/// The hierarchy of a controller. v1 is chosen if it has the controller, because the kernel
+/// attaches a controller to only one version.
 fn find(controller: Controller) -> Option<(Version, PathBuf)> {
     let mut v1 = hierarchy::of_v1().into_iter();
     let has_it = |all: &Vec<String>| all.iter().any(|one| one == controller.v1());

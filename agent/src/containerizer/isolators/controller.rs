@@ -1,5 +1,5 @@
-//! The kernel's controllers of cgroups, and what is set in a group through them: one file each, of
-//! another name in each version.
+//! The cgroup controllers and their settings. Each setting is one file, whose name differs between
+//! cgroup versions.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::Version;
 
-/// One controller of the kernel.
+/// A cgroup controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Controller {
     Cpu,
@@ -31,8 +31,7 @@ impl Controller {
         }
     }
 
-    /// Its name in v2; `None` where a hierarchy does this without a controller that has to be
-    /// switched on.
+    /// Its name in v2; `None` if v2 provides the feature without a controller that must be enabled.
     pub(super) const fn v2(self) -> Option<&'static str> {
         match self {
             Self::Cpu => Some("cpu"),
@@ -45,27 +44,27 @@ impl Controller {
     }
 }
 
-/// One thing that a group is told.
+/// One cgroup setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in super::super) enum Setting {
-    /// A part of contended cores, on the scale of the version.
+    /// A share of contended cores, on the scale of the cgroup version.
     CpuShares(u64),
     /// Run only when sibling groups leave a core idle (Linux 5.15 and later).
     CpuIdle,
     /// Microseconds of CPU in every 100 ms.
     CpuQuotaUs(u64),
     MemoryBytes(u64),
-    /// v1: of memory and swap together; v2: of swap alone.
+    /// On v1, the limit of memory and swap together; on v2, of swap alone.
     SwapBytes(u64),
-    /// What it may count on when memory is short.
+    /// The memory that the container can rely on under memory pressure.
     MemoryRequestBytes(u64),
-    /// v2: who runs out of memory ends as a whole.
+    /// On v2, an OOM kill takes all processes of the cgroup.
     EndsTogether,
     Processes(u64),
     /// In the kernel's notation, such as `0-3,7`.
     Cores(String),
     MemoryNodes(String),
-    /// A part of contended disks, of which 100 is the default.
+    /// A weight for contended disks; the default is 100.
     DiskWeight(u64),
 }
 
@@ -83,7 +82,8 @@ impl Setting {
         }
     }
 
-    /// Not every kernel has it (swap accounting); its absence is no failure.
+    /// Whether a kernel may lack the setting (swap accounting, for example), so that its absence is
+    /// not an error.
     const fn is_optional(&self) -> bool {
         matches!(
             self,
@@ -91,11 +91,11 @@ impl Setting {
         )
     }
 
-    /// Writes it directly, which only the launch path does: `agent/benches/cgroups.rs` compares the
-    /// cost. Everything else uses [`super::library::update`].
+    /// Writes the setting directly, which only the launch path does: `agent/benches/cgroups.rs`
+    /// compares the cost. Everything else uses [`super::library::update`].
     ///
     /// # Errors
-    /// What could not be written and why.
+    /// The file and value that could not be written, and why.
     pub(super) fn write(&self, version: Version, group: &Path) -> io::Result<()> {
         let (file, text) = self.written(version);
         match write_existing(&group.join(file), &text) {
@@ -111,7 +111,7 @@ impl Setting {
         io::Error::new(error.kind(), what)
     }
 
-    /// Into which file, and what.
+    /// The file name and the value to write.
     pub(super) fn written(&self, version: Version) -> (&'static str, String) {
         let named = |v1, v2| match version {
             Version::V1 => v1,
@@ -120,7 +120,7 @@ impl Setting {
         match self {
             Self::CpuShares(shares) => (named("cpu.shares", "cpu.weight"), shares.to_string()),
             Self::CpuIdle => ("cpu.idle", "1".to_owned()),
-            // The period stays the kernel's: 100 ms.
+            // The period stays at the kernel's default of 100 ms.
             Self::CpuQuotaUs(us) => (named("cpu.cfs_quota_us", "cpu.max"), us.to_string()),
             Self::MemoryBytes(n) => (named("memory.limit_in_bytes", "memory.max"), n.to_string()),
             Self::SwapBytes(n) => {
@@ -148,7 +148,7 @@ pub(super) const fn disk_weight(version: Version) -> &'static str {
     }
 }
 
-/// Control files are never created, and a short write is refused by the kernel itself.
+/// Writes a control file without creating it. The kernel itself rejects a short write.
 pub(super) fn write_existing(file: &Path, text: &str) -> io::Result<()> {
     OpenOptions::new()
         .write(true)

@@ -1,6 +1,8 @@
-//! `cgroups/cpu`: a task's part of contended cores. Idle cores stay free to use, as with Mesos'
-//! default; a ceiling (CFS quota) stands where the operator wants one for everybody or the task
-//! names a limit. A container with revocable cpus runs at idle priority.
+//! `cgroups/cpu`: a task's share of contended cores.
+//!
+//! As in Mesos by default, tasks may use idle cores. A hard limit (CFS quota) applies if the
+//! operator enables it for all tasks or the task sets a limit. A container with revocable cpus runs
+//! at idle priority.
 
 use super::super::protocol::messages::Launch;
 use super::controller::Controller;
@@ -9,20 +11,20 @@ use super::{Host, Isolate, IsolationSpec, Setting, Version};
 use crate::core::Confinement;
 use crate::isolation::Isolator;
 
-/// The least share, as in Mesos (10 of 1024): a task without cpus still runs.
+/// The minimum share, as in Mesos (10 of 1024), so that a task without cpus still runs.
 const SHARES_MIN: u64 = 10;
-/// The most that v1 takes as a share, and v2 as a weight.
+/// The maximum share on v1 and the maximum weight on v2.
 const CPU_SHARES_V1_MAX: u64 = 262_144;
 const CPU_WEIGHT_V2_MAX: u64 = 10_000;
 /// The kernel's default period, and Mesos'.
 const PERIOD_US: u64 = 100_000;
-/// The least quota that the kernel takes (1 ms of each period).
+/// The smallest quota that the kernel accepts (1 ms of each period).
 const QUOTA_MIN_US: u64 = 1_000;
 
 #[derive(Debug)]
 pub(super) struct Cpu {
     version: Version,
-    /// Every task's request is its ceiling, too (Mesos' `--cgroups_enable_cfs`).
+    /// Whether every task's request is also its hard limit (Mesos' `--cgroups_enable_cfs`).
     quota_for_all: bool,
 }
 
@@ -34,7 +36,7 @@ impl Cpu {
         }
     }
 
-    /// Thousandths of a core that the task may never exceed.
+    /// The task's hard limit, in thousandths of a core.
     fn ceiling(&self, launch: &Launch) -> Option<u64> {
         match launch.confinement.as_ref().and_then(|c| c.cpus_limit_milli) {
             Some(Confinement::UNLIMITED) => None,

@@ -1,7 +1,7 @@
-//! `cgroups/cpuset`: who asks for whole cores gets cores of its own; all others share the rest.
+//! `cgroups/cpuset`: tasks that request whole cores get exclusive cores; all others share the rest.
 //!
-//! On request only: it needs an agent that offers no more cpus than there are cores, and a
-//! launch may have to move every sharing container.
+//! Not a default: the agent must offer no more cpus than there are cores, and a launch may have to
+//! move every sharing container.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -17,7 +17,7 @@ type Cores = BTreeSet<u32>;
 
 #[derive(Debug, Default)]
 pub(super) struct Cpuset {
-    /// This agent's group; those of containers lie in it.
+    /// This agent's cgroup, the parent of the containers' cgroups.
     root: PathBuf,
     version: Option<Version>,
     memory_nodes: String,
@@ -26,7 +26,7 @@ pub(super) struct Cpuset {
     cores: Pool,
 }
 
-/// Which cores belong to whom.
+/// The assignment of cores to containers.
 #[derive(Debug, Default)]
 struct Pool {
     free: Cores,
@@ -35,7 +35,7 @@ struct Pool {
 }
 
 impl Pool {
-    /// The cores of a new container.
+    /// Assigns cores to a new container.
     fn take(&mut self, container: &str, cpus_milli: u64) -> Result<Cores, IsolateError> {
         let whole = cpus_milli / 1000;
         if whole == 0 || !cpus_milli.is_multiple_of(1000) {
@@ -46,7 +46,7 @@ impl Pool {
             return Ok(self.free.clone());
         }
         let wanted = usize::try_from(whole).unwrap_or(usize::MAX);
-        // Whoever shares needs a core to run on.
+        // Containers that share cores need at least one to run on.
         let kept = usize::from(!self.sharing.is_empty());
         if self.free.len() < wanted.saturating_add(kept) {
             return Err(IsolateError::TooFewCores {
@@ -54,14 +54,14 @@ impl Pool {
                 available: self.free.len().saturating_sub(kept),
             });
         }
-        // The highest first: core 0 is where kernels do their own work.
+        // Assign the highest cores first, because the kernel does its own work on core 0.
         let cores: Cores = self.free.iter().rev().take(wanted).copied().collect();
         self.free.retain(|core| !cores.contains(core));
         self.owned.insert(container.to_owned(), cores.clone());
         Ok(cores)
     }
 
-    /// Whether cores came back.
+    /// Releases a container's cores. Returns whether it had exclusive ones.
     fn give_back(&mut self, container: &str) -> bool {
         self.sharing.remove(container);
         let Some(cores) = self.owned.remove(container) else {
@@ -81,7 +81,8 @@ impl Isolate for Cpuset {
         let (version, at) = host.cgroups.add(Controller::Cpuset)?;
         self.version = Some(version);
         self.root = host.cgroups.root_of(Controller::Cpuset).to_owned();
-        // What v1 tells a group counts, what v2 tells it need not be had.
+        // On v1 the configured values are the effective ones. On v2 they may not be available, so
+        // read the effective files.
         let had = if version == Version::V1 {
             ""
         } else {
@@ -135,13 +136,13 @@ impl Cpuset {
     fn move_sharing(&self) {
         let cores = Setting::Cores(print(&self.cores.free));
         for container in &self.cores.sharing {
-            // One that is just ending has no group any more.
+            // A container that is exiting may no longer have a cgroup.
             let _ = library::update(&cores, Version::V1, &self.root.join(container));
         }
     }
 }
 
-/// Reads a kernel's list, such as `0-3,7`.
+/// Parses a list in the kernel's notation, such as `0-3,7`.
 fn parse(list: &str) -> Cores {
     let range = |part: &str| -> Option<std::ops::RangeInclusive<u32>> {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
@@ -171,7 +172,7 @@ mod tests {
         let mut pool = pool("0-3\n");
         assert_eq!(pool.take("a", 2000).unwrap(), parse("2-3"));
         assert_eq!(pool.take("b", 500).unwrap(), parse("0-1"));
-        // One core must stay for whoever shares.
+        // One core must remain for the sharing containers.
         assert_eq!(pool.take("c", 1000).unwrap(), parse("1"));
         assert!(
             pool.take("d", 1000)

@@ -105,7 +105,7 @@ pub(super) struct OwnDev {
 }
 
 impl OwnDev {
-    /// Notes whether a task with these rights could create a device file for a disk of the host.
+    /// Records whether a task with these privileges could create a device file for a host disk.
     pub(super) fn guard_against(&mut self, rights: &Hardening) {
         self.can_create = rights.capabilities.is_none_or(|c| c.bounding & MKNOD != 0);
     }

@@ -1,8 +1,9 @@
-//! `filesystem/linux`: own mounts. A container sees its own `/proc`, cannot change the kernel's
-//! settings through `/proc` or its limits through `/sys/fs/cgroup`, and finds its volumes.
+//! `filesystem/linux`: private mounts. A container has its own `/proc` and its volumes, and cannot
+//! change kernel settings through `/proc` or its limits through `/sys/fs/cgroup`.
 //!
-//! The launcher itself gets a mount namespace first, which receives new mounts of the machine
-//! and gives none back: what isolators mount there for all containers is seen by nobody else.
+//! The launcher first enters its own mount namespace, which receives the host's new mounts and
+//! propagates none back. Mounts that isolators make there for all containers are invisible to other
+//! processes.
 
 use std::ffi::{CStr, OsStr};
 use std::fs::{self, File};
@@ -28,8 +29,8 @@ use super::spec::{IsolationSpec, Mounts, Target};
 use super::{Host, Isolate, id_mapped, namespaces, populate, root, secret};
 use crate::isolation::Isolator;
 
-/// Kernel settings that root could change without any capability: with them a task escapes its
-/// isolation (`/proc/sys/kernel/core_pattern` names a program that the kernel runs as root).
+/// Kernel settings that root can change without any capability, and so escape isolation
+/// (`/proc/sys/kernel/core_pattern` names a program that the kernel runs as root).
 const READ_ONLY_IN_PROC: [&CStr; 5] = [
     c"/proc/sys",
     c"/proc/sysrq-trigger",
@@ -38,15 +39,15 @@ const READ_ONLY_IN_PROC: [&CStr; 5] = [
     c"/proc/fs",
 ];
 
-/// What a container with an image has in `/dev/shm`, as with Docker.
+/// The size of `/dev/shm` in a container with an image, as in Docker.
 pub(super) const SHM_BYTES: u64 = 64 << 20;
 
-/// The folder of a sandbox that a task finds as `/tmp`.
+/// The sandbox directory that a task sees as `/tmp`.
 const TMP: &str = ".tmp";
 
 #[derive(Debug)]
 pub(super) struct Filesystem {
-    /// Every container gets a `/tmp` of its own.
+    /// Whether every container gets a private `/tmp`.
     own_tmp: bool,
 }
 
@@ -114,7 +115,7 @@ impl Isolate for Filesystem {
             let mut root = RootFs::open(launch, root, user_namespace)?;
             root.init_is_first = has_pids;
             mounts.root = Some(root);
-            // Its `/proc` and `/sys` come with it.
+            // The image's root mounts its own `/proc` and `/sys`.
             mounts.own_proc = false;
             if !asked.is_some_and(|c| c.host_ipc) {
                 mounts.shm_bytes = shm_bytes.or(Some(SHM_BYTES));
@@ -130,14 +131,14 @@ impl Isolate for Filesystem {
     }
 }
 
-/// Gives this process mounts of its own with a `/proc` of the pid namespace that it is in.
+/// Moves this process into a new mount namespace with a `/proc` for its current PID namespace.
 pub(in super::super) fn see_own_processes() -> Result<(), Errno> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     take_mounts()?;
     own_proc()
 }
 
-/// Mounts of the machine still arrive; ours stay ours.
+/// Makes all mounts slaves: the host's new mounts still propagate in, and none propagate out.
 pub(super) fn take_mounts() -> Result<(), Errno> {
     let nothing: Option<&str> = None;
     mount(
@@ -173,7 +174,8 @@ fn protect_proc() -> Result<(), Errno> {
     Ok(())
 }
 
-/// The folder that becomes `/tmp`, and the sandbox where that lies below `/tmp` itself.
+/// Prepares the directory that becomes `/tmp`, and the sandbox too if it is below the host's
+/// `/tmp`.
 fn own_tmp(launch: &Launch) -> Result<OwnTmp, IsolateError> {
     let sandbox = sandbox_path(launch);
     let folder = sandbox.join(TMP);
@@ -183,7 +185,7 @@ fn own_tmp(launch: &Launch) -> Result<OwnTmp, IsolateError> {
         {
             return Err(error);
         }
-        // The sandbox's owner may have put a link there.
+        // The sandbox's owner may have put a symlink there.
         let no_link = nix::libc::O_NOFOLLOW | nix::libc::O_DIRECTORY;
         let opened = File::options()
             .read(true)
@@ -204,7 +206,7 @@ fn own_tmp(launch: &Launch) -> Result<OwnTmp, IsolateError> {
     made.map_err(|error| IsolateError::PrivateTmp { error })
 }
 
-/// What a container needs for a `/tmp` of its own.
+/// The detached mounts for a container's private `/tmp`.
 #[derive(Debug)]
 pub(super) struct OwnTmp {
     tree: OwnedFd,
@@ -216,7 +218,7 @@ fn sandbox_path(launch: &Launch) -> &Path {
 }
 
 impl Mounts {
-    /// Adds what depends on the other isolators' results.
+    /// Adds the parts that depend on the other isolators' results.
     pub(super) fn complete(
         &mut self,
         rights: &Hardening,
@@ -232,11 +234,11 @@ impl Mounts {
         }
     }
 
-    /// Takes what the launcher could only open; called by the init in its own mount namespace, before
-    /// anything in it has changed.
+    /// Clones the mounts that the launcher could only open. The init calls this in its own mount
+    /// namespace, before changing anything there.
     ///
     /// # Errors
-    /// The stage and the kernel's reason.
+    /// The failed stage and the errno.
     pub(in super::super) fn take_inside(&mut self) -> Result<(), (Stage, Errno)> {
         if !self.taken_inside {
             return Ok(());
@@ -260,11 +262,11 @@ impl Mounts {
         Ok(())
     }
 
-    /// Mounts what the next container of this init finds as well; called by the init in its own
-    /// mount namespace, before any program of a task runs in it.
+    /// Sets up the mounts that this init's later containers also use. The init calls this in its
+    /// own mount namespace, before any task program runs there.
     ///
     /// # Errors
-    /// The stage and the kernel's reason.
+    /// The failed stage and the errno.
     pub(in super::super) fn put_up_lasting(&self) -> Result<(), (Stage, Errno)> {
         let at = |stage| move |errno| (stage, errno);
         if let Some(root) = &self.root {
@@ -282,10 +284,10 @@ impl Mounts {
         Ok(())
     }
 
-    /// Mounts what one container alone finds.
+    /// Sets up the mounts that belong to one container only.
     ///
     /// # Errors
-    /// The stage and the kernel's reason.
+    /// The failed stage and the errno.
     pub(in super::super) fn put_up_own(&self) -> Result<(), (Stage, Errno)> {
         let at = |stage| move |errno| (stage, errno);
         if let Some(dev) = &self.dev {
@@ -340,15 +342,15 @@ impl Mounts {
             .is_none_or(|shape| shape.own_tmp || shape.shm_bytes.is_some())
     }
 
-    /// Closes what was mounted.
+    /// Closes the descriptors of the mounted trees.
     pub(in super::super) fn let_go(&mut self) {
         self.tmp = None;
         self.volumes.clear();
         self.root = None;
     }
 
-    /// What an init has to do in the same way for every container that it serves; `None` where a
-    /// container has mounts that no other has.
+    /// The mount settings that must be equal for all containers of a reused init; `None` if this
+    /// container has mounts that are unique to it.
     pub(in super::super) fn shape(&self) -> Option<Shape> {
         let is_plain = self.volumes.is_empty() && self.root.is_none() && self.dev.is_none();
         is_plain.then_some(Shape {
@@ -360,8 +362,8 @@ impl Mounts {
         })
     }
 
-    /// What another process needs to mount the same `/tmp`: that folder, and the sandbox where
-    /// that lies below `/tmp` itself.
+    /// The descriptors that another process needs to mount the same `/tmp`: that directory, and the
+    /// sandbox if it is below the host's `/tmp`.
     pub(in super::super) fn trees(&self) -> impl Iterator<Item = RawFd> {
         self.tmp.iter().flat_map(|tmp| {
             let sandbox = tmp.sandbox.iter().map(|(tree, _)| tree.as_raw_fd());
@@ -369,7 +371,8 @@ impl Mounts {
         })
     }
 
-    /// Takes [`trees`](Self::trees) from another process, for the container in `sandbox`.
+    /// Adopts the [`trees`](Self::trees) received from another process, for the container in
+    /// `sandbox`.
     pub(in super::super) fn take(
         &mut self,
         mut trees: impl Iterator<Item = OwnedFd>,
@@ -382,7 +385,7 @@ impl Mounts {
     }
 }
 
-/// How the mounts of containers are alike.
+/// The mount settings that containers must have in common to share an init.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in super::super) struct Shape {
     account_files: Option<PathBuf>,
@@ -432,8 +435,8 @@ fn own_shm(bytes: u64) -> Result<(), Errno> {
     )
 }
 
-/// Where a volume goes, as this namespace knows it. No link is followed in what a task could
-/// have prepared, so the place is the one that was checked (runc's CVE-2021-30465).
+/// Opens a volume's mount point in this namespace. Symlinks are not followed in paths that a task
+/// could have prepared, so the mount point is the one that was checked (runc's CVE-2021-30465).
 fn open_target(target: &Target, directory: bool) -> Result<OwnedFd, Errno> {
     let resolve = ResolveFlag::RESOLVE_NO_MAGICLINKS;
     let flags = OFlag::O_PATH | OFlag::O_CLOEXEC;

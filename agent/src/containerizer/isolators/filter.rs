@@ -1,8 +1,9 @@
-//! From a table of answers to the program that the kernel asks about every system call.
+//! Compiles a table of actions into the seccomp BPF program that the kernel runs for every system
+//! call.
 //!
-//! A tree of comparisons, as the kernel runs the program once for each of its some 900 calls
-//! whenever a filter is installed, to learn which ones it always allows: with a chain of
-//! comparisons that made a launch a tenth dearer. (So no filter crate: they emit chains.)
+//! The program is a tree of comparisons. Whenever a filter is installed, the kernel runs it once
+//! for each of its roughly 900 calls to find those that are always allowed, and a chain of
+//! comparisons made a launch 10 % more expensive. The filter crates emit chains, so none is used.
 
 use std::collections::BTreeMap;
 
@@ -10,28 +11,29 @@ use nix::libc;
 
 use super::super::sys::Instruction;
 
-/// What a system call is answered with.
+/// The filter's action for a system call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Answer {
     /// `EPERM`.
     Refuse,
     /// `EPERM` when its first argument has any of these bits.
     RefuseFlag(u32),
-    /// `ENOSYS`, as by a kernel that is too old.
+    /// `ENOSYS`, as from a kernel that is too old.
     Missing,
-    /// As if it had been done.
+    /// Report success without executing the call.
     Pretend,
 }
 
-/// Where `struct seccomp_data` has the call's number, the processor and the first argument.
+/// The offsets of the call number, the architecture and the first argument in
+/// `struct seccomp_data`.
 const NUMBER: u32 = 0;
 const ARCHITECTURE: u32 = 4;
 const ARGUMENT: u32 = 16;
 
-/// x86-64 has every call a second time under numbers from here on (x32).
+/// On x86-64, the x32 ABI repeats every call with numbers from this one on.
 const X32: u32 = 0x4000_0000;
 
-/// `AUDIT_ARCH_*` of this processor; `None` where no filter was ever tried.
+/// `AUDIT_ARCH_*` of this architecture; `None` if the filter is untested on it.
 const fn architecture() -> Option<u32> {
     if cfg!(target_arch = "x86_64") {
         Some(0xc000_003e)
@@ -42,7 +44,7 @@ const fn architecture() -> Option<u32> {
     }
 }
 
-/// A place that a comparison leads to.
+/// The target of a jump.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Goal {
     Next,
@@ -64,8 +66,10 @@ enum Step {
     Return(u32),
 }
 
-/// The program: calls are allowed unless `answers` says otherwise, and calls by the numbers of
-/// another processor (32-bit programs) are missing. `None` where there is none for this processor.
+/// Builds the program; `None` if this architecture is unsupported.
+///
+/// Calls are allowed unless `answers` lists them. Calls of another architecture (32-bit programs)
+/// fail with `ENOSYS`.
 pub(super) fn filter(answers: &BTreeMap<i64, Answer>) -> Option<Vec<Instruction>> {
     let table: Vec<(u32, Answer)> = answers
         .iter()
@@ -125,7 +129,8 @@ fn tree(table: &[(u32, Answer)], steps: &mut Vec<Step>) {
     }
 }
 
-/// Adds what answers do at the end and turns goals into distances; `None` when one is too far.
+/// Appends the actions' instructions and resolves jump targets to offsets; `None` if a jump is too
+/// long.
 fn assemble(mut steps: Vec<Step>) -> Option<Vec<Instruction>> {
     let refused = libc::SECCOMP_RET_ERRNO | libc::EPERM.unsigned_abs();
     let missing = libc::SECCOMP_RET_ERRNO | libc::ENOSYS.unsigned_abs();

@@ -1,8 +1,8 @@
-//! `cgroups/freezer`: processes are stopped before they are killed, so that a fork bomb cannot
-//! outrun its end.
+//! `cgroups/freezer`: freezes processes before killing them, so that a fork bomb cannot outrun the
+//! kill.
 //!
-//! On request only: a pid namespace ends as a whole, and on v2 every group freezes and dies by
-//! itself (`cgroup.kill`). It serves agents without pid namespaces on v1.
+//! Not a default: a PID namespace is killed as a whole, and on v2 every cgroup can be frozen and
+//! killed without a controller (`cgroup.kill`). It is for agents without PID namespaces on v1.
 
 use super::super::protocol::messages::Launch;
 use super::controller::Controller;
@@ -27,7 +27,7 @@ impl Isolate for Freezer {
     }
 
     fn isolate(&mut self, _launch: &Launch, _spec: &mut IsolationSpec) -> Result<(), IsolateError> {
-        // The group itself is all there is to it.
+        // The cgroup needs no settings.
         Ok(())
     }
 }

@@ -14,7 +14,7 @@ pub(super) fn of_v1() -> Vec<(PathBuf, Vec<String>)> {
     mounts.map(|m| (m.mount_point, m.super_opts)).collect()
 }
 
-/// Where v2 is mounted: machines that have v1 as well mount it at a place of their own.
+/// The mount point of v2. Machines that also have v1 mount it at a separate path.
 pub(super) fn unified() -> Option<PathBuf> {
     if is_cgroup2_unified_mode() {
         return Some(UNIFIED_MOUNTPOINT.into());
@@ -39,12 +39,12 @@ pub(super) fn lists(group: &Path, file: &str, word: &str) -> bool {
     read(group, file).is_some_and(|text| text.split_ascii_whitespace().any(|one| one == word))
 }
 
-/// The number in a file of a group; `None` where there is no such file, or no limit (`max`).
+/// The number in a cgroup file; `None` if the file is missing or there is no limit (`max`).
 pub(super) fn number(group: &Path, file: &str) -> Option<u64> {
     read(group, file)?.trim().parse().ok()
 }
 
-/// The number behind a name in a file of lines such as `oom_kill 1`.
+/// The number after a name in a file of lines such as `oom_kill 1`.
 pub(super) fn count(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| {
         let (found, number) = line.split_once(' ')?;

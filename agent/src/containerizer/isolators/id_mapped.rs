@@ -18,18 +18,18 @@ use super::super::sys;
 use super::super::sys::Fork;
 use super::error::IsolateError;
 
-/// Above the descriptors that have fixed numbers in an init.
+/// The first descriptor number above those that are fixed in an init.
 const FIRST_FREE_FD: i32 = 10;
 
 /// Creates the namespace.
 ///
 /// # Errors
-/// A sentence.
+/// A message with the cause and possible fixes.
 pub(super) fn create(id_map: &IdMap) -> Result<OwnedFd, IsolateError> {
     try_create(id_map).map_err(|error| IsolateError::UserNamespace { error })
 }
 
-/// A namespace needs a process until it has been opened.
+/// Forks a temporary process, because a namespace needs one until it has been opened.
 fn try_create(id_map: &IdMap) -> io::Result<OwnedFd> {
     let (waits, ends) = pipe2(OFlag::O_CLOEXEC)?;
     let Fork::Parent(pid) = sys::fork_into(CloneFlags::CLONE_NEWUSER)? else {
@@ -59,10 +59,10 @@ pub(in super::super) fn user_namespace_of(init: Pid) -> io::Result<OwnedFd> {
     Err(io::ErrorKind::NotFound.into())
 }
 
-/// A detached mount of the image layers in which their owners are those of the namespace.
+/// A detached mount of the image layers, with file owners mapped to the namespace's ids.
 ///
 /// # Errors
-/// A sentence.
+/// A message with the cause and possible fixes.
 pub(super) fn layers(directory: &Path, namespace: BorrowedFd<'_>) -> Result<OwnedFd, IsolateError> {
     let mapped = || -> io::Result<OwnedFd> {
         let tree = sys::clone_tree(File::open(directory)?.as_fd())?;

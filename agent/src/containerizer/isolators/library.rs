@@ -63,7 +63,7 @@ fn at<C>(new: fn(PathBuf, PathBuf, bool) -> C, version: Version, group: &Path) -
     new(group.to_owned(), PathBuf::new(), version == Version::V2)
 }
 
-/// A controller for the files that all groups have, on both versions.
+/// A controller for the files that all cgroups have, on both versions.
 fn any(group: &Path) -> PidController {
     at(PidController::new, Version::V1, group)
 }
@@ -138,8 +138,8 @@ pub(super) fn move_members(group: &Path, leaf: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Kills whatever is in a group: as a whole where the kernel can (v2), and stopped first where
-/// there is a freezer, so that nothing forks away meanwhile.
+/// Kills all processes in a cgroup: at once if the kernel supports it (v2), and after freezing them
+/// if there is a freezer, so that none escapes by forking.
 pub(super) fn kill_members(group: &Path) {
     if load(group).kill().is_ok() {
         return;
@@ -147,13 +147,14 @@ pub(super) fn kill_members(group: &Path) {
     let freezer = at(FreezerController::new, Version::V1, group);
     let frozen = freezer.freeze().is_ok();
     for CgroupPid { pid } in freezer.procs() {
-        // 0 stands for processes of namespaces out of sight, and would mean our own group.
+        // PID 0 represents processes in namespaces that are not visible, and would signal this
+        // process's own process group.
         if let Ok(member @ 2..) = i32::try_from(pid) {
             let _ = kill(Pid::from_raw(member), Signal::SIGKILL);
         }
     }
     if frozen {
-        // Signals of frozen processes take effect when they thaw.
+        // Signals to frozen processes take effect when they thaw.
         let _ = freezer.thaw();
     }
 }

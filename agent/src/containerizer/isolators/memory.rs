@@ -1,5 +1,5 @@
-//! `cgroups/mem`: a task that needs more than it may have ends, and its status says the limit
-//! and the use.
+//! `cgroups/mem`: kills a task that exceeds its memory limit. The task's status reports the limit
+//! and the usage.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,10 +16,10 @@ use crate::isolation::Isolator;
 #[derive(Debug, Default)]
 pub(super) struct Memory {
     version: Option<Version>,
-    /// This agent's group; those of containers lie in it.
+    /// This agent's cgroup, the parent of the containers' cgroups.
     root: PathBuf,
-    /// Bytes that the kernel is asked to leave to each container (v2); read from the groups when
-    /// the first one is begun, for earlier runs began some.
+    /// The protected bytes of each container (v2). Loaded from the cgroups at the first launch,
+    /// because earlier runs may have started containers.
     protected: Option<BTreeMap<String, u64>>,
 }
 
@@ -72,13 +72,13 @@ impl Memory {
             groups.filter_map(of).collect()
         });
         let known = protected.entry(container.to_owned()).or_default();
-        // An executor's limit never shrinks, and neither does this.
+        // An executor's limit never shrinks, and neither does its protection.
         *known = bytes.max(*known);
         self.protect_above();
     }
 
-    /// What the kernel leaves to a group it must leave to those above, too: as much as all that
-    /// are in them may count on, and no more.
+    /// Sets each ancestor's protection to exactly the sum of its children's. A cgroup's protection
+    /// only takes effect if its ancestors have it too.
     fn protect_above(&self) {
         let sum = self.protected.iter().flatten().map(|(_, bytes)| bytes);
         let sum = sum.fold(0, |sum: u64, bytes| sum.saturating_add(*bytes));
@@ -94,20 +94,19 @@ impl Memory {
     }
 }
 
-/// What a group of v2 may count on, in bytes.
+/// The protected memory of a v2 cgroup, in bytes.
 fn low(group: &Path) -> u64 {
     number(group, "memory.low").unwrap_or(0)
 }
 
-/// What a container of v2 may count on: what was requested for it, which is its limit unless it
-/// says otherwise.
+/// The protected memory of a container on v2: its request, which defaults to its limit.
 fn protection(limit_bytes: u64, request: Option<u64>) -> Option<u64> {
     let limit = (limit_bytes != Confinement::UNLIMITED).then_some(limit_bytes);
     request.or(limit)
 }
 
-/// `request` is set where it differs from the limit. When memory is short, v1 takes from groups
-/// above their soft limit first, and v2 spares those below their protection.
+/// `request` is set if it differs from the limit. Under memory pressure, v1 reclaims first from
+/// cgroups above their soft limit, and v2 spares those below their protection.
 fn settings(version: Version, limit_bytes: u64, request: Option<u64>) -> Vec<Setting> {
     let mut settings = match version {
         // A new group has no limit.
@@ -120,7 +119,7 @@ fn settings(version: Version, limit_bytes: u64, request: Option<u64>) -> Vec<Set
         Version::V2 => vec![
             Setting::MemoryBytes(limit_bytes),
             Setting::SwapBytes(0),
-            // The kernel ends the whole group, which v1 leaves to us.
+            // The kernel kills the whole cgroup. On v1 the launcher must do that.
             Setting::EndsTogether,
         ],
     };
@@ -132,7 +131,7 @@ fn settings(version: Version, limit_bytes: u64, request: Option<u64>) -> Vec<Set
     settings
 }
 
-/// The limit of the group in bytes; `None` where this is no group of the memory controller.
+/// The cgroup's limit in bytes; `None` if it does not belong to the memory controller.
 pub(super) fn limit_bytes(version: Version, group: &Path) -> Option<u64> {
     if !group.join("memory.stat").exists() {
         return None;
@@ -142,14 +141,14 @@ pub(super) fn limit_bytes(version: Version, group: &Path) -> Option<u64> {
     Some(u64::try_from(limit).unwrap_or(Confinement::UNLIMITED))
 }
 
-/// The kernel kills for want of at most eight pages at a time.
+/// The kernel invokes the OOM killer only for allocations of at most eight pages.
 const KILLED_FOR_BYTES: u64 = 32 << 10;
 
-/// Whose memory ran out when the kernel killed a process of the group for want of it; `None`: it
-/// killed none.
+/// The cause of an OOM kill in the cgroup; `None` if there was no kill.
 ///
-/// v1 does not say it outright: a group that never reached its limit is not to blame, and one that
-/// did may have filled it with cached pages alone. Who listens meanwhile ([`super::alarm`]) knows.
+/// v1 does not report the cause directly. A cgroup that never reached its limit did not cause it,
+/// and one that did may have been filled with page cache only. Monitoring the notifications
+/// ([`super::alarm`]) gives a definite answer.
 pub(super) fn short(version: Version, group: &Path) -> Option<Short> {
     let file = match version {
         Version::V1 => "memory.oom_control",
@@ -158,8 +157,8 @@ pub(super) fn short(version: Version, group: &Path) -> Option<Short> {
     let events = read(group, file)?;
     judge(count(&events, "oom_kill"), || match version {
         Version::V1 => {
-            // Whichever of the two limits is reached first counts. Their counts of failures do
-            // not: Linux 6.18 leaves them at zero where both limits are the same.
+            // Whichever of the two limits is reached first counts. Their failure counters are
+            // unusable: Linux 6.18 leaves them at zero if both limits are equal.
             let controller = library::memory(version, group);
             let (memory, swap) = (controller.memory_stat(), controller.memswap());
             let limit = |bytes| u64::try_from(bytes).unwrap_or(0);
@@ -170,12 +169,12 @@ pub(super) fn short(version: Version, group: &Path) -> Option<Short> {
     })
 }
 
-/// Whether a limit was ever in the way; 0 where the kernel has none.
+/// Whether usage ever reached the limit. A limit of 0 means that the kernel has none.
 const fn is_reached(limit_bytes: u64, peak_bytes: u64) -> bool {
     limit_bytes > 0 && peak_bytes.saturating_add(KILLED_FOR_BYTES) > limit_bytes
 }
 
-/// From how often the kernel killed, and whether the limit was reached.
+/// Derives the cause from the number of OOM kills and whether the limit was reached.
 fn judge(kills: Option<u64>, reached: impl FnOnce() -> bool) -> Option<Short> {
     if kills? == 0 {
         return None;
@@ -187,8 +186,8 @@ fn judge(kills: Option<u64>, reached: impl FnOnce() -> bool) -> Option<Short> {
     })
 }
 
-/// The most memory the group ever held, in bytes; `None` where the kernel does not say (v2
-/// before Linux 5.19).
+/// The cgroup's peak memory usage, in bytes; `None` if the kernel does not report it (v2 before
+/// Linux 5.19).
 pub(super) fn peak_bytes(version: Version, group: &Path) -> Option<u64> {
     let file = match version {
         Version::V1 => "memory.max_usage_in_bytes",

@@ -1,27 +1,30 @@
-//! Isolators: what keeps a task apart, found out from the machine and put in place by the launcher.
+//! The isolators, which the launcher probes on the machine and applies to each container.
 //!
-//! Every isolator is one file behind [`Isolate`]: it probes the machine once, and then adds what
-//! one container needs to its [`IsolationSpec`], which the container's init and the task itself
-//! carry out.
+//! Each isolator is one file that implements [`Isolate`]. It probes the machine once, and then adds
+//! a container's needs to its [`IsolationSpec`], which the container's init and the task itself
+//! apply.
 //!
-//! - [`cgroups`]: hierarchies and the group of one container, [`spares`] those of none; [`cpu`],
-//!   [`memory`], [`pids`], [`cpuset`], [`blkio`], [`freezer`] say what to write there, for the
-//!   [`controller`]s of both versions. [`alarm`]: whose limit of memory was hit.
-//! - [`library`]: a group through `cgroups-rs`. `trial`: the launch path's cgroups, for a benchmark.
-//! - [`namespaces`]: own processes, IPC and host name; [`filesystem`]: own mounts, [`root`] under an
-//!   image; [`devices`]:
-//!   an own `/dev`; [`volumes`]: folders at other places, and [`secret`]s as files.
-//! - [`capabilities`], [`nnp`], [`seccomp`] with its [`filter`], [`rlimits`]: what a task loses
-//!   before it runs.
-//! - [`id_mapped`]: the user namespace of an image; [`masks`]: what it hides of `/proc` and `/sys`.
+//! - [`cgroups`]: the hierarchies and a container's cgroups; [`spares`]: idle cgroups kept for
+//!   reuse. [`cpu`], [`memory`], [`pids`], [`cpuset`], [`blkio`] and [`freezer`] compute the
+//!   settings for the [`controller`]s of both cgroup versions. [`alarm`]: detects which memory
+//!   limit was hit.
+//! - [`library`]: cgroup access through `cgroups-rs`. `trial`: the launch path's cgroup operations,
+//!   for a benchmark.
+//! - [`namespaces`]: private PIDs, IPC and host name; [`filesystem`]: private mounts, and [`root`]
+//!   for an image; [`devices`]: a private `/dev`; [`volumes`]: directories mounted at other paths,
+//!   and [`secret`]s as files.
+//! - [`capabilities`], [`nnp`], [`seccomp`] with its [`filter`], [`rlimits`]: the restrictions
+//!   applied to a task before it runs.
+//! - [`id_mapped`]: the user namespace of an image; [`masks`]: the parts of `/proc` and `/sys` that
+//!   are hidden from it.
 //! - For an image: [`cgroup_view`] is its `/sys/fs/cgroup`, [`populate`] fills its empty volumes,
 //!   [`tmpfs`] mounts its in-memory file systems, and [`hooks`] runs the hooks of its GPUs.
 //! - [`shared`]: the volumes and the IPC namespace of a task's group.
-//! - `resize`: what of it changes while a container runs.
-//! - [`rootless`]: images, networks and names where the agent is not root.
+//! - `resize`: changes the limits of a running container.
+//! - [`rootless`]: images, networks and host names for an agent that is not root.
 //!
-//! What a container asks for arrives as [`crate::core::Confinement`]; an isolator that is asked
-//! for something it cannot give refuses the launch with a sentence.
+//! A container's requests arrive as [`crate::core::Confinement`]. An isolator that cannot satisfy a
+//! request rejects the launch with an error message.
 
 mod alarm;
 mod blkio;
@@ -85,65 +88,66 @@ pub(super) use spec::{IsolationSpec, Mounts};
 #[cfg(feature = "benchmarks")]
 pub use trial::CgroupTrial;
 
-/// Which generation of the kernel's interface.
+/// The cgroup version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Version {
     V1,
     V2,
 }
 
-/// What isolators share of the machine.
+/// The host state that isolators share.
 #[derive(Debug)]
 pub(super) struct Host {
     cgroups: Cgroups,
-    /// The launcher has mounts of its own, and so has every container.
+    /// Whether the launcher, and with it every container, has a private mount namespace.
     own_mounts: bool,
 }
 
-/// One isolator. Calls are in order: `probe` once; then for each container `isolate`, and `cleanup`
-/// when nothing of it is left.
+/// One isolator. `probe` is called once. Then, for each container, `isolate` is called, and
+/// `cleanup` after the container is gone.
 trait Isolate: fmt::Debug {
-    /// Which.
+    /// The isolator that this implements.
     fn isolator(&self) -> Isolator;
 
-    /// Finds out whether this machine can; what it will enforce, as a clause.
+    /// Checks whether this machine supports the isolator. Returns a clause that describes what it
+    /// enforces.
     ///
     /// # Errors
-    /// Why not, as a clause.
+    /// The reason why it is unsupported, as a clause.
     fn probe(&mut self, host: &mut Host) -> Result<String, IsolatorProbeError>;
 
-    /// Adds what this container needs.
+    /// Adds this container's settings to `spec`.
     ///
     /// # Errors
-    /// A sentence why it cannot have what it asks for.
+    /// A sentence that explains why the container's request cannot be met.
     fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError>;
 
-    /// Adds what one more process of a running container needs, of which `launch` says what its
-    /// task asked for.
+    /// Adds the settings for an additional process in a running container. `launch` holds the
+    /// requests of the container's task.
     ///
     /// # Errors
-    /// A sentence why it cannot have that.
+    /// A sentence that explains why the request cannot be met.
     fn enter(&mut self, _launch: &Launch, _spec: &mut IsolationSpec) -> Result<(), IsolateError> {
         Ok(())
     }
 
-    /// Forgets a container that is over.
+    /// Drops the state of a terminated container.
     fn cleanup(&mut self, _container: &str) {}
 }
 
-/// The isolators that this machine can give and the operator wants.
+/// The isolators that the operator selected and this machine supports.
 #[derive(Debug)]
 pub(super) struct Isolators {
     host: Host,
     active: Vec<Box<dyn Isolate>>,
     above: Above,
     cgroup_view: CgroupView,
-    /// Why such containers cannot be had.
+    /// Support for rootless containers, or the reason why they are unavailable.
     rootless: Result<Rootless, RootlessProbeError>,
 }
 
 impl Isolators {
-    /// None at all.
+    /// An empty set of isolators.
     pub(super) fn none() -> Self {
         Self {
             host: Host {
@@ -157,8 +161,8 @@ impl Isolators {
         }
     }
 
-    /// Probes the machine for what is wanted, and ends what an earlier run left in this agent's
-    /// groups but for the `spared` containers; also what came of each isolator.
+    /// Probes the selected isolators and returns each one's result. Also kills the containers that
+    /// an earlier run left in this agent's cgroups, except the `spared`.
     pub(super) fn set_up(set_up: &SetUp, spared: &BTreeSet<String>) -> (Self, Vec<Isolating>) {
         let mut host = Host {
             cgroups: Cgroups::of(&set_up.agent),
@@ -174,7 +178,7 @@ impl Isolators {
                 name: isolator.name().to_owned(),
                 ..Default::default()
             };
-            // The rest of them work in the agent itself.
+            // The other isolators run in the agent itself.
             if let Some(mut made) = make(isolator, set_up) {
                 match made.probe(&mut host) {
                     Ok(enforces) => {
@@ -202,10 +206,10 @@ impl Isolators {
         (isolators, found)
     }
 
-    /// What one container needs, its cgroups made and filled in.
+    /// Builds a container's isolation spec, and creates and configures its cgroups.
     ///
     /// # Errors
-    /// A sentence why the container cannot be had.
+    /// A sentence that explains why the container cannot be created.
     pub(super) fn prepare(
         &mut self,
         launch: &Launch,
@@ -227,10 +231,10 @@ impl Isolators {
         Ok((spec, group))
     }
 
-    /// What one more process of a running container loses before it runs.
+    /// The restrictions for an additional process in a running container.
     ///
     /// # Errors
-    /// A sentence.
+    /// A sentence that explains why the request cannot be met.
     pub(super) fn enter(&mut self, launch: &Launch) -> Result<Hardening, IsolateError> {
         let mut spec = IsolationSpec::of(launch);
         self.rootless(launch)?
@@ -241,8 +245,8 @@ impl Isolators {
         Ok(spec.hardening)
     }
 
-    /// What gives a container more than the machine's where the agent is not root; `None` where it
-    /// needs no such thing.
+    /// The isolator that gives a container its own image, network or host name on a non-root agent;
+    /// `None` if the launch does not need it.
     fn rootless(&mut self, launch: &Launch) -> Result<Option<&mut Rootless>, IsolateError> {
         match (&launch.rootless, &mut self.rootless) {
             (None, _) => Ok(None),
@@ -251,40 +255,41 @@ impl Isolators {
         }
     }
 
-    /// The groups that an earlier run made for a container; `None` when there are none.
+    /// The cgroups that an earlier run created for a container, if any.
     pub(super) fn adopt(&self, container: &str) -> Option<Group> {
         self.host.cgroups.adopt(container)
     }
 
-    /// A container is over that left its groups as it found them; gives them back when they are
-    /// not kept for another.
+    /// Keeps the unmodified cgroups of a terminated container for reuse. Returns them if they are
+    /// not kept.
     pub(super) fn keep(&mut self, group: Group) -> Option<Group> {
         self.host.cgroups.keep(group)
     }
 
-    /// Removes groups that were kept for long enough; those that the kernel does not remove now.
+    /// Removes spare cgroups that have been idle too long. Returns those that the kernel cannot
+    /// remove yet.
     pub(super) fn trim(&mut self) -> Vec<Group> {
         self.host.cgroups.trim()
     }
 
-    /// Whether groups are kept for the next containers.
+    /// Whether any cgroups are kept for reuse.
     pub(super) const fn has_spares(&self) -> bool {
         self.host.cgroups.has_spares()
     }
 
-    /// Whether containers have process numbers of their own.
+    /// Whether containers have their own PID namespaces.
     pub(super) fn pid_namespaces(&self) -> bool {
         self.has(Isolator::NamespacesPid)
     }
 
-    /// Forgets a container that is over.
+    /// Drops the state of a terminated container.
     pub(super) fn cleanup(&mut self, container: &str) {
         for isolator in &mut self.active {
             isolator.cleanup(container);
         }
     }
 
-    /// Removes this agent's groups, once no container is left in them.
+    /// Removes this agent's cgroups. Call it once no container is left in them.
     pub(super) fn tear_down(&self) {
         self.host.cgroups.tear_down();
     }
@@ -293,8 +298,8 @@ impl Isolators {
         self.active.iter().any(|i| i.isolator() == wanted)
     }
 
-    /// A wish whose isolator is not active fails the launch: isolation that was asked for is
-    /// never silently left out.
+    /// Fails the launch if it requests a feature whose isolator is inactive. Requested isolation is
+    /// never silently omitted.
     fn refuse_what_nobody_gives(&self, launch: &Launch) -> Result<(), IsolateError> {
         let own_name = launch.hostname.as_ref();
         let own_name = own_name.map(|_| ("its own host name", Isolator::NamespacesUts));

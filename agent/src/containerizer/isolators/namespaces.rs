@@ -1,7 +1,7 @@
-//! `namespaces/pid`, `namespaces/ipc`, `namespaces/uts`: own processes, IPC objects, host name.
+//! `namespaces/pid`, `namespaces/ipc`, `namespaces/uts`: private PIDs, IPC objects and host name.
 //!
-//! The network stays the host's: tasks are offered host ports. A network isolator would be one
-//! more of these, with `CLONE_NEWNET` and an interface in it.
+//! The network stays the host's, because tasks are offered host ports. A network isolator would be
+//! another of these, with `CLONE_NEWNET` and an interface in it.
 
 use nix::sched::CloneFlags;
 
@@ -50,7 +50,7 @@ impl Isolate for Namespace {
     fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
         let shared = match self.isolator {
             Isolator::NamespacesIpc => launch.confinement.as_ref().is_some_and(|c| c.host_ipc),
-            // That of its pod or the host's, which is there already.
+            // The container uses its pod's or the host's namespace, which already exists.
             Isolator::NamespacesPid => launch.pod.is_some() || launch.has_host_pid(),
             _ => false,
         };
@@ -64,7 +64,7 @@ impl Isolate for Namespace {
 /// Forks into these namespaces once and runs `trial` there; its status must be 0.
 ///
 /// # Errors
-/// Why the kernel refuses, as a clause, and the status of the trial when it ran.
+/// The reason for the failure, as a clause, and the status of `trial` if it ran.
 pub(super) fn try_once(
     flags: CloneFlags,
     trial: impl FnOnce() -> i32,

@@ -1,5 +1,5 @@
-//! `linux/nnp`: no program gives a task more rights than it has, be it set-user-id or carry
-//! capabilities (`no_new_privs`; Nomad's CVE-2019-14803).
+//! `linux/nnp`: neither set-user-id programs nor file capabilities give a task more privileges
+//! (`no_new_privs`; Nomad's CVE-2019-14803).
 
 use super::super::protocol::messages::Launch;
 use super::super::sys;

@@ -1,4 +1,4 @@
-//! `cgroups/pids`: a fork bomb stays inside its task.
+//! `cgroups/pids`: confines a fork bomb to its task.
 
 use super::super::protocol::messages::Launch;
 use super::controller::Controller;

@@ -71,7 +71,7 @@ struct Level {
     entries: Dir,
     from: OwnedFd,
     to: OwnedFd,
-    /// The metadata that the copy gets last.
+    /// The source's metadata, which is applied to the copy last.
     found: Stat,
 }
 
@@ -102,7 +102,7 @@ impl Level {
         }
         let here = ResolveFlags::NO_XDEV | ResolveFlags::NO_SYMLINKS;
         let from = match fs::openat2(&self.from, name, READ, Mode::empty(), here) {
-            // A mount of the agent's, such as `/etc/hosts`.
+            // A mount that the agent made, such as `/etc/hosts`.
             Err(rustix::io::Errno::XDEV) => return Ok(None),
             other => other?,
         };

@@ -1,7 +1,8 @@
-//! A running container is to hold another amount: its executor was given a task, or one ended.
+//! Changes the resources of a running container when its executor receives a task or one of its
+//! tasks terminates.
 //!
-//! Shares of cpu follow at once. The limit of memory only grows, as in Mesos: an executor gives
-//! back what a task used in its own time, and must not be ended for it.
+//! CPU shares change immediately. As in Mesos, the memory limit only grows: an executor frees a
+//! task's memory at its own pace and must not be killed for that.
 
 use super::super::protocol::messages::{Launch, Resize};
 use super::Isolators;
@@ -11,7 +12,7 @@ use super::spec::IsolationSpec;
 use crate::isolation::Isolator;
 
 impl Isolators {
-    /// Changes what a container may use. What the kernel refuses stays as it was.
+    /// Changes a container's limits. A setting that the kernel rejects keeps its old value.
     pub(in super::super) fn resize(&mut self, resize: &Resize, group: Option<&mut Group>) {
         let Some(group) = group else {
             return;
@@ -30,7 +31,7 @@ impl Isolators {
             }
         }
         let grows = group.grow(resize.memory_bytes);
-        // The limit of memory and swap together is written last and must be raised first (v1).
+        // On v1, the combined memory and swap limit is last in the list but must be raised first.
         for setting in spec.settings.iter().rev() {
             if setting.controller() != Controller::Memory || grows {
                 group.change(setting);

@@ -1,4 +1,4 @@
-//! `posix/rlimits`: limits that a task asks for of each of its processes.
+//! `posix/rlimits`: the per-process limits that a task requests.
 
 use allotment_proto::mesos::r_limit_info::r_limit::Type;
 

@@ -1,8 +1,9 @@
 //! The root file system of a container with an image.
 //!
-//! Its layers and a folder of its own on top become one, and the container's root. The machine's is
-//! gone from then on, so that every path below, through whatever links the image has, ends inside.
-//! What comes from the machine (the sandbox, devices, a few files of `/etc`) was opened before.
+//! The image's layers and a writable directory form an overlay, which becomes the container's root.
+//! The host's root is then unmounted, so every path resolves inside the container, whatever
+//! symlinks the image has. Everything that comes from the host (the sandbox, devices, a few files
+//! of `/etc`) is opened beforehand.
 
 use std::cell::OnceCell;
 use std::ffi::OsStr;
@@ -31,21 +32,22 @@ use super::tmpfs::mount_tmpfs;
 use super::{devices, id_mapped, masks};
 use crate::core::image::SANDBOX;
 
-/// Files that the agent writes for each container, in a folder of the same name as theirs.
+/// The files that the agent writes for each container, at the same relative paths in the
+/// container's directory.
 const OWN_FILES: [&str; 3] = ["etc/hosts", "etc/hostname", "etc/resolv.conf"];
 
-/// Further ones for an image that was named by its path.
+/// Additional files for an image that was specified by its path.
 const ACCOUNT_FILES: [&str; 2] = ["etc/passwd", "etc/group"];
 
 /// The directories down to the sandbox.
 const SANDBOX_PATH: [&str; 3] = ["/mnt", "/mnt/mesos", SANDBOX];
 
-/// What an init needs to make an image its container's root.
+/// The data that an init needs to make an image its container's root.
 #[derive(Debug)]
 pub(super) struct RootFs {
     root: Root,
     working_dir: Option<PathBuf>,
-    /// What the machine gives, where it goes, and what it refuses there.
+    /// The mounts from the host, each with its mount point and its restrictions.
     trees: Vec<(OwnedFd, PathBuf, Option<Refuses>)>,
     rights: Rights,
     /// Set if its host user is not root, with an id-mapped mount of the layers.
@@ -53,7 +55,7 @@ pub(super) struct RootFs {
     host_ipc: bool,
     /// Its own `/dev`; `None`: the launcher's.
     pub(super) dev: Option<OwnDev>,
-    /// What it sees in `/sys/fs/cgroup` if the agent is root.
+    /// The container's view of `/sys/fs/cgroup` if the agent is root.
     pub(super) cgroups: Option<CgroupView>,
     /// Its init is process 1.
     pub(super) init_is_first: bool,
@@ -62,10 +64,10 @@ pub(super) struct RootFs {
 }
 
 impl RootFs {
-    /// Opens what comes from the machine.
+    /// Opens the files and directories that come from the host.
     ///
     /// # Errors
-    /// A sentence.
+    /// A message that names the path and the cause.
     pub(super) fn open(
         launch: &Launch,
         root: &Root,
@@ -80,7 +82,8 @@ impl RootFs {
         };
         let kernels: &[(&str, Option<Refuses>)] = match rights {
             Rights::Root => &[("/dev", None)],
-            // Only who has all of a machine's processes and networks may mount new ones of these.
+            // Mounting new instances of these requires privileges over the host's PID and network
+            // namespaces.
             Rights::User => &[
                 ("/proc", None),
                 ("/sys", Some(Refuses::Writes)),
@@ -142,10 +145,10 @@ impl RootFs {
         self.dev = Some(dev);
     }
 
-    /// Takes what could only be opened before.
+    /// Clones the mounts that the launcher could only open.
     ///
     /// # Errors
-    /// The kernel's reason.
+    /// The errno of the failed call.
     pub(super) fn take_inside(&mut self) -> Result<(), Errno> {
         for (tree, _, refuses) in &mut self.trees {
             *tree = restricted(take_again(tree)?, *refuses)?;
@@ -153,11 +156,11 @@ impl RootFs {
         Ok(())
     }
 
-    /// Leaves the machine's files for the image's; called by the init in its own mount namespace,
-    /// and after it has entered its network.
+    /// Switches from the host's root to the image's. The init calls this in its own mount
+    /// namespace, after it has entered its network.
     ///
     /// # Errors
-    /// The stage and the kernel's reason.
+    /// The failed stage and the errno.
     pub(super) fn enter(&self) -> Result<(), (Stage, Errno)> {
         let at = |errno| (Stage::Root, errno);
         if !self.root.hooks.is_empty() {
@@ -216,7 +219,7 @@ impl RootFs {
         }
     }
 
-    /// Mounts what every container has in its new root.
+    /// Sets up the standard mounts in the new root.
     fn populate(&self, cgroups: Option<&Opened<'_>>) -> Result<(), (Stage, Errno)> {
         let at = |errno| (Stage::Root, errno);
         let quiet = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
@@ -276,7 +279,7 @@ impl RootFs {
         Ok(())
     }
 
-    /// After everything has its place.
+    /// Finishes the root after all mounts are in place.
     pub(super) fn close(&self) -> Result<(), (Stage, Errno)> {
         if self.id_mapped.is_some() && !self.has_sandbox_in_place() {
             return Err((Stage::Sandbox, Errno::EBUSY));
@@ -326,8 +329,8 @@ impl RootFs {
         if let Some((_, layers)) = &self.id_mapped {
             sys::attach(layers.as_fd(), open_place(layers_dir, true)?.as_fd())?;
         }
-        // Names relative to the folder of layers: the kernel cuts long lists, and a work folder may
-        // have any name.
+        // Use paths relative to the layers directory: the kernel truncates long option lists, and
+        // the work directory may have any name.
         chdir(layers_dir)?;
         let folder = &self.root.folder;
         // An image may contain a device file for one of the host's disks.
@@ -351,7 +354,7 @@ impl RootFs {
             Some(options.as_str()),
         )?;
         chdir(merged.as_str())?;
-        // The old root lies on top of the new one for a moment, and needs no place in it.
+        // The old root is briefly stacked on top of the new one, so it needs no mount point there.
         pivot_root(".", ".")?;
         umount2(".", MntFlags::MNT_DETACH)?;
         chdir("/")
@@ -386,16 +389,17 @@ fn restricted(tree: OwnedFd, refuses: Option<Refuses>) -> Result<OwnedFd, Errno>
     Ok(tree)
 }
 
-/// Takes the mounts at what an opened file or folder was, in this mount namespace.
+/// Clones, in this mount namespace, the mount tree at the path of a file or directory that was
+/// opened earlier.
 ///
 /// # Errors
-/// The kernel's reason.
+/// The errno of the failed call.
 pub(in super::super) fn take_again(opened: &OwnedFd) -> Result<OwnedFd, Errno> {
     let path = fs::read_link(format!("/proc/self/fd/{}", opened.as_raw_fd())).map_err(number)?;
     let mut how = OpenOptions::new();
     let place = how.read(true).custom_flags(nix::libc::O_PATH).open(path);
     let place = place.map_err(number)?;
-    // A running container may have put a link in the path's place.
+    // A running container may have replaced the path with a symlink.
     let (before, now) = (fstat(opened)?, fstat(&place)?);
     if (before.st_dev, before.st_ino) != (now.st_dev, now.st_ino) {
         return Err(Errno::ESTALE);
@@ -403,7 +407,7 @@ pub(in super::super) fn take_again(opened: &OwnedFd) -> Result<OwnedFd, Errno> {
     sys::clone_tree(place.as_fd())
 }
 
-/// Makes a folder with those above it, through whatever links there are.
+/// Creates a directory and its parents, following any symlinks.
 pub(super) fn make_dir(path: &Path) -> Result<(), Errno> {
     match fs::create_dir_all(path) {
         Err(_) if is_dangling(path) => fs::remove_file(path)
@@ -420,12 +424,13 @@ pub(super) fn make_dir(path: &Path) -> Result<(), Errno> {
     }
 }
 
-/// Images have links to where only a running system has something.
+/// Whether `path` is a dangling symlink. Images contain links to paths that exist only on a running
+/// system.
 fn is_dangling(path: &Path) -> bool {
     path.is_symlink() && !path.exists()
 }
 
-/// Where something of the machine's is to be found, made if it is missing.
+/// Opens a mount point, creating it if it is missing.
 pub(super) fn open_place(path: &Path, directory: bool) -> Result<OwnedFd, Errno> {
     if directory {
         make_dir(path)?;

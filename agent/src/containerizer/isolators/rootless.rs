@@ -1,8 +1,9 @@
-//! Containers with an image, a network or a host name of their own where the agent is not root.
+//! Containers with their own image, network or host name on an agent that is not root.
 //!
-//! The kernel lets everybody be root of a user namespace, over what was made in it: mounts, a host
-//! name, a network that leads nowhere. One user there stands for the agent's own, and no other exists,
-//! so programs that change their user or a file's owner are told that they did ([`super::seccomp`]).
+//! Any user can be root of a user namespace and control the objects created in it: mounts, a host
+//! name, an unconnected network. The namespace has a single user, mapped to the agent's. So calls
+//! that change a process's user or a file's owner report success without effect
+//! ([`super::seccomp`]).
 
 use std::fs;
 use std::io::{Read, Write};
@@ -29,12 +30,12 @@ use super::volumes::Volumes;
 use super::{Isolate, namespaces};
 use crate::isolation::Isolator;
 
-/// What a container has of its own in any case.
+/// The namespaces that a rootless container gets by default.
 const NAMESPACES: CloneFlags = CloneFlags::CLONE_NEWNS
     .union(CloneFlags::CLONE_NEWIPC)
     .union(CloneFlags::CLONE_NEWUTS);
 
-/// What gives them such things.
+/// The isolator for rootless containers.
 #[derive(Debug)]
 pub(super) struct Rootless {
     capabilities: Capabilities,
@@ -42,10 +43,10 @@ pub(super) struct Rootless {
 }
 
 impl Rootless {
-    /// Finds out whether this machine lets its users have such containers.
+    /// Checks whether this machine allows unprivileged users to run such containers.
     ///
     /// # Errors
-    /// Why not, as a clause.
+    /// The reason why not, as a clause.
     pub(super) fn probe(set_up: &SetUp) -> Result<Self, RootlessProbeError> {
         let wanted = Isolator::FilesystemLinux;
         if !set_up.isolators.iter().any(|name| name == wanted.name()) {
@@ -69,10 +70,10 @@ impl Rootless {
         })
     }
 
-    /// Adds what the container needs.
+    /// Adds the container's settings to `spec`.
     ///
     /// # Errors
-    /// A sentence.
+    /// A sentence that explains why the request cannot be met.
     pub(super) fn isolate(
         &mut self,
         launch: &Launch,
@@ -114,10 +115,10 @@ impl Rootless {
         self.host_paths.isolate(launch, spec)
     }
 
-    /// Adds what one more process of such a container needs.
+    /// Adds the settings for an additional process in a rootless container.
     ///
     /// # Errors
-    /// A sentence.
+    /// A sentence that explains why the request cannot be met.
     pub(super) fn enter(
         &mut self,
         launch: &Launch,
@@ -129,7 +130,7 @@ impl Rootless {
         }
     }
 
-    /// Whether it gives what otherwise takes this isolator.
+    /// Whether rootless mode provides the features of this isolator.
     pub(super) const fn stands_for(isolator: Isolator) -> bool {
         matches!(
             isolator,
@@ -155,21 +156,21 @@ fn mapping(port: &Port) -> Option<PortMapping> {
     })
 }
 
-/// A user namespace to be made, with what else a container has of its own.
+/// A user namespace to create, together with the container's other namespaces.
 #[derive(Debug)]
 pub(in super::super) struct UserNamespace {
-    /// Whom the one user there has the numbers of.
+    /// The ids of the namespace's single user.
     uid: u32,
     gid: u32,
     namespaces: CloneFlags,
-    /// Ports that lead into its network.
+    /// The host ports that are forwarded into its network.
     proxies: PortProxies,
-    /// The program that leads out of it.
+    /// The program that provides outbound connectivity.
     way_out: Option<String>,
 }
 
 impl UserNamespace {
-    /// One with nothing but mounts, in which this process is root.
+    /// A user namespace with only a mount namespace, in which this process is root.
     pub(in super::super) fn for_mounts() -> Self {
         Self {
             uid: 0,
@@ -180,17 +181,18 @@ impl UserNamespace {
         }
     }
 
-    /// Moves this process into it; it must have one thread.
+    /// Moves this process, which must be single-threaded, into the namespace.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// The errno of the failed call.
     pub(in super::super) fn enter(&self) -> Result<(), Errno> {
-        // From outside, where its user has the machine's network.
+        // Start the helper outside the namespace, where it has the host's network.
         let mut way_out = self.way_out.as_deref().map(WayOut::begin).transpose()?;
         let (uid, gid) = (geteuid(), getegid());
         unshare(CloneFlags::CLONE_NEWUSER | self.namespaces)?;
         let maps = [
-            // Before groups may be named, or groups that forbid something could be left.
+            // The kernel requires this before `gid_map`. Otherwise a process could drop groups that
+            // deny it access.
             ("setgroups", "deny".to_owned()),
             ("uid_map", format!("{} {uid} 1", self.uid)),
             ("gid_map", format!("{} {gid} 1", self.gid)),
@@ -205,10 +207,10 @@ impl UserNamespace {
         way_out.as_mut().map_or(Ok(()), WayOut::connect)
     }
 
-    /// Starts a process that passes on what comes to the container's ports, and ends with this one.
+    /// Starts a process that forwards connections to the container's ports and exits with this one.
     ///
     /// # Errors
-    /// The stage and the kernel's reason.
+    /// The failed stage and the errno.
     pub(in super::super) fn serve(self) -> Result<(), (Stage, Errno)> {
         let proxies = self.proxies;
         if proxies.is_empty() {
@@ -229,16 +231,16 @@ impl UserNamespace {
     }
 }
 
-/// `slirp4netns`, which passes on what a container sends as if the agent's user had sent it.
+/// A `slirp4netns` process, which forwards a container's outbound traffic as the agent's user.
 #[derive(Debug)]
 struct WayOut(Child);
 
-/// Waits for the network, and stays when the container is asked to end.
+/// Waits for the network namespace, and ignores the signals that ask the container to stop.
 const SCRIPT: &str = "trap '' TERM INT; read -r _ && exec \"$0\" --configure --mtu=65520 \
                       --disable-host-loopback --ready-fd=1 \"$1\" eth0";
 
 impl WayOut {
-    /// Starts it for the network that this process is going to have.
+    /// Starts the helper for the network namespace that this process is about to create.
     fn begin(program: &str) -> Result<Self, Errno> {
         let child = Command::new("/bin/sh")
             .args(["-c", SCRIPT, program])
@@ -250,10 +252,10 @@ impl WayOut {
         child.map(Self).map_err(number)
     }
 
-    /// Returns when the network has its way out.
+    /// Returns when the network has outbound connectivity.
     fn connect(&mut self) -> Result<(), Errno> {
         let Self(child) = self;
-        // It begins with the end of this line.
+        // The helper proceeds when it reads this newline.
         let told = child.stdin.take().map(|mut input| input.write_all(b"\n"));
         told.transpose().map_err(number)?;
         let mut ready = [0];

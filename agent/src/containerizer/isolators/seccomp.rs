@@ -1,11 +1,10 @@
-//! `linux/seccomp`: system calls that tasks have no business with are refused.
+//! `linux/seccomp`: rejects system calls that tasks do not need.
 //!
-//! A list of what is refused rather than of what is allowed: the kernel then answers all other
-//! calls from a table, at no cost, and new ones work. On it are calls whose own checks have
-//! failed before or that reach outside of namespaces: what the kernel keeps for the whole
-//! machine (keys, modules, clocks, swap), powerful interfaces with a long record of holes
-//! (io_uring, bpf, userfaultfd, perf events), mounts, and user namespaces, in which a task would
-//! be root again. Follows Docker's default profile.
+//! This is a denylist, not an allowlist: the kernel then allows all other calls from a cache at no
+//! cost, and new calls work. It lists calls whose own checks have failed before or that reach
+//! outside namespaces: machine-wide kernel state (keys, modules, clocks, swap), powerful interfaces
+//! with a long record of vulnerabilities (io_uring, bpf, userfaultfd, perf events), mounts, and
+//! user namespaces, in which a task would be root again. Follows Docker's default profile.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -27,7 +26,7 @@ const SYS_KEXEC_FILE_LOAD: i64 = 294;
 #[cfg(not(target_arch = "aarch64"))]
 const SYS_KEXEC_FILE_LOAD: i64 = libc::SYS_kexec_file_load;
 
-/// Refused always.
+/// The calls that are always denied.
 const NEVER: [i64; 11] = [
     libc::SYS_add_key,
     libc::SYS_io_uring_enter,
@@ -42,7 +41,7 @@ const NEVER: [i64; 11] = [
     libc::SYS_userfaultfd,
 ];
 
-/// Refused to a task without the capability of this number.
+/// The calls that are denied unless the task has the capability with this number.
 const GUARDED: [(u32, &[i64]); 7] = [
     (2, &[libc::SYS_open_by_handle_at]),
     (
@@ -91,9 +90,10 @@ const GUARDED: [(u32, &[i64]); 7] = [
 
 const SYS_ADMIN: u32 = 21;
 
-/// What fails where there is only one user, although programs that are root count on it: web servers
-/// that give up root, installers that give files to others. What they want from it, that others
-/// cannot get at something, is so anyway.
+/// The calls that fail in a single-user namespace although root programs rely on them, such as web
+/// servers that drop root and installers that change file owners.
+///
+/// Their purpose, to keep other users out, is met there anyway.
 const OF_ROOT: &[i64] = &[
     #[cfg(target_arch = "x86_64")]
     libc::SYS_chown,
@@ -112,12 +112,13 @@ const OF_ROOT: &[i64] = &[
     libc::SYS_setuid,
 ];
 
-/// Marks a filter that answers those calls itself, beside the capabilities that it is for.
+/// A flag beside the capability bits that selects a filter which fakes success for the ownership
+/// calls.
 const ONE_USER: u64 = 1 << 63;
 
 #[derive(Debug, Default)]
 pub(super) struct Seccomp {
-    /// By the guarding capabilities that a task has, and [`ONE_USER`].
+    /// The compiled filters, keyed by a task's guarding capabilities and [`ONE_USER`].
     filters: BTreeMap<u64, Rc<[Instruction]>>,
 }
 
@@ -160,7 +161,7 @@ impl Isolate for Seccomp {
         if wish.is_some_and(|c| c.seccomp_unconfined) {
             return Ok(());
         }
-        // Without the isolator of capabilities, root has all of them.
+        // Without the capabilities isolator, root has all capabilities.
         let root = launch.user.as_ref().is_none_or(|user| user.uid == 0);
         let capabilities = match (&spec.hardening.capabilities, root) {
             (Some(capabilities), _) => capabilities.bounding,
@@ -170,7 +171,7 @@ impl Isolate for Seccomp {
         let one_user = launch.rootless.as_ref().is_some_and(|user| user.uid == 0);
         let mark = if one_user { ONE_USER } else { 0 };
         spec.hardening.seccomp = Some(self.filter(capabilities & !ONE_USER | mark)?);
-        // Without root, a filter may only be installed by who can gain nothing by it.
+        // An unprivileged process can install a filter only with `no_new_privs`.
         spec.hardening.no_new_privs |= !nix::unistd::geteuid().is_root();
         Ok(())
     }
@@ -180,7 +181,7 @@ impl Isolate for Seccomp {
     }
 }
 
-/// What is not simply allowed to a task with these capabilities.
+/// The actions for all calls that a task with these capabilities may not simply make.
 fn answers(capabilities: u64) -> BTreeMap<i64, Answer> {
     let guarded = GUARDED
         .iter()
@@ -194,8 +195,8 @@ fn answers(capabilities: u64) -> BTreeMap<i64, Answer> {
     if capabilities & (1 << SYS_ADMIN) == 0 {
         let flag = Answer::RefuseFlag(libc::CLONE_NEWUSER.unsigned_abs());
         answers.extend([(libc::SYS_clone, flag), (libc::SYS_unshare, flag)]);
-        // Its flags lie in memory, where a filter cannot look; the C library then falls back to
-        // `clone`, as under Docker.
+        // The flags of `clone3` are in memory, which a filter cannot read. The C library then falls
+        // back to `clone`, as under Docker.
         answers.insert(libc::SYS_clone3, Answer::Missing);
     }
     if capabilities & ONE_USER != 0 {

@@ -1,4 +1,4 @@
-//! A secret as a file: in memory, and in one container alone.
+//! A secret as an in-memory file that only one container can see.
 
 use std::fs::File;
 use std::io::{Read, Seek, Write};
@@ -16,16 +16,17 @@ use rustix::mount::{
 use super::super::sys;
 use super::error::VolumeMountError;
 
-/// Its name in its own file system.
+/// The file's name in its own file system.
 const NAME: &str = "secret";
 
-/// Where that is mounted for a moment: the kernel gives out no single file of one that is nowhere.
+/// A temporary mount point for that file system. The kernel cannot clone a single file from a
+/// detached mount.
 const ASIDE: &str = "/proc";
 
-/// A file system with nothing but this file, mounted nowhere.
+/// Creates a detached file system that contains only the secret's file.
 ///
 /// # Errors
-/// A sentence.
+/// A message with the cause.
 pub(super) fn file(secret: &[u8]) -> Result<OwnedFd, VolumeMountError> {
     let made = || -> Result<OwnedFd, Error> {
         let context = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
@@ -46,10 +47,10 @@ pub(super) fn file(secret: &[u8]) -> Result<OwnedFd, VolumeMountError> {
     })
 }
 
-/// The secret in memory, for who may make no file systems yet.
+/// Puts the secret in a memfd, for a process that cannot create file systems yet.
 ///
 /// # Errors
-/// A sentence.
+/// A message with the cause.
 pub(super) fn text(secret: &[u8]) -> Result<OwnedFd, VolumeMountError> {
     let made = || -> std::io::Result<File> {
         let mut file = File::from(memfd_create(NAME, MemfdFlags::CLOEXEC)?);
@@ -62,10 +63,10 @@ pub(super) fn text(secret: &[u8]) -> Result<OwnedFd, VolumeMountError> {
         .map_err(|error| VolumeMountError::SecretFile { error })
 }
 
-/// Makes a [`file`] of a [`text`].
+/// Converts the result of [`text`] into that of [`file`].
 ///
 /// # Errors
-/// The kernel's reason.
+/// An errno for the failed step.
 pub(super) fn file_of(text: OwnedFd) -> Result<OwnedFd, Errno> {
     let mut secret = Vec::new();
     let read = File::from(text).read_to_end(&mut secret);
@@ -73,7 +74,7 @@ pub(super) fn file_of(text: OwnedFd) -> Result<OwnedFd, Errno> {
     file(&secret).map_err(|_| Errno::ENOMEM)
 }
 
-/// Mounts the file of such a file system at `place`, in this mount namespace.
+/// Mounts the secret's file from such a file system at `place`, in this mount namespace.
 pub(super) fn put(tree: BorrowedFd<'_>, place: BorrowedFd<'_>) -> Result<(), Errno> {
     let errno = |error: Error| Errno::from_raw(error.raw_os_error());
     let folder = OFlags::PATH | OFlags::CLOEXEC;

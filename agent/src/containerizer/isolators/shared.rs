@@ -1,5 +1,5 @@
-//! The shared volumes and the IPC namespace of a task's group. The agent has opened them, and they
-//! arrive with the order to launch.
+//! The shared volumes and the IPC namespace of a task's group. The agent opens them and sends them
+//! with the launch request.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -16,11 +16,11 @@ use crate::core::confinement::Source;
 
 const SHM: &str = "/dev/shm";
 
-/// `passed` has a descriptor for each shared mount, and then perhaps those of the IPC namespace and
-/// of `/dev/shm`.
+/// `passed` has a descriptor for each shared mount, optionally followed by those of the IPC
+/// namespace and of `/dev/shm`.
 ///
 /// # Errors
-/// A sentence.
+/// A message with the cause.
 pub(super) fn add(
     launch: &Launch,
     passed: Vec<OwnedFd>,

@@ -1,12 +1,12 @@
-//! Groups whose containers are over, kept for a moment for the next ones.
+//! The cgroups of terminated containers, kept briefly for reuse.
 //!
-//! To make the groups of a container and to take them down again costs the kernel of cgroups v1
-//! about half a millisecond, a fifth of a short task. So groups that a container left as it found
-//! them wait for the next one with the same limits, and get its name. v2 cannot rename a group;
-//! there a container needs a single one.
+//! On cgroups v1, creating and removing a container's cgroups costs the kernel about half a
+//! millisecond, a fifth of a short task. So cgroups that a container left unmodified wait for the
+//! next container with the same limits and are renamed for it. v2 cannot rename a cgroup, but a
+//! container needs only one there.
 //!
-//! Nothing of the container before is left in them but cached pages that are charged to them
-//! still: at most [`LEFT_BYTES_MAX`], which the kernel takes back before a limit is hit.
+//! All that remains of the previous container is page cache that is still charged to them: at most
+//! [`LEFT_BYTES_MAX`], which the kernel reclaims before a limit is hit.
 
 use std::fs;
 use std::path::Path;
@@ -17,20 +17,20 @@ use super::controller::{Controller, Setting, write_existing};
 use super::hierarchy::{number, read};
 use super::spec::IsolationSpec;
 
-/// How many wait at most.
+/// The maximum number of spare cgroup sets.
 const WAITING_MAX: usize = 64;
-/// How many retries of the launcher each of them waits: about a second.
+/// How many launcher retries a spare is kept for: about one second.
 const PATIENCE: u32 = 20;
-/// What may still be charged to a group that is kept. The kernel charges each core 256 KiB in
-/// advance.
+/// The most memory that may still be charged to a spare cgroup. The kernel charges 256 KiB for each
+/// core in advance.
 const LEFT_BYTES_MAX: u64 = 2 << 20;
-/// And no more than this part of the limit.
+/// The remaining charge must also not exceed the limit divided by this.
 const LEFT_PART_MAX: u64 = 16;
 
-/// Groups without a container.
+/// Cgroups that have no container.
 #[derive(Debug, Default)]
 pub(super) struct Spares {
-    /// Those that wait for the shortest time last, each with how often it was looked at.
+    /// The spares, newest last, each with the number of retries that it has waited.
     waiting: Vec<(Group, u32)>,
 }
 
@@ -39,7 +39,7 @@ impl Spares {
         self.waiting.is_empty()
     }
 
-    /// A container is over; gives its groups back when they are not kept.
+    /// Keeps the cgroups of a terminated container. Returns them if they are not kept.
     pub(super) fn keep(&mut self, group: Group) -> Option<Group> {
         if self.waiting.len() >= WAITING_MAX || !group.is_as_new() {
             return Some(group);
@@ -48,7 +48,7 @@ impl Spares {
         None
     }
 
-    /// Groups with just these settings, under the name of another container.
+    /// Takes spare cgroups with exactly these settings and renames them for `container`.
     pub(super) fn take(&mut self, container: &str, settings: &[Setting]) -> Option<Group> {
         let fits = |(group, _): &(Group, u32)| group.settings == settings;
         let found = self.waiting.iter().rposition(fits)?;
@@ -56,12 +56,13 @@ impl Spares {
         if group.rename(container) {
             return Some(group);
         }
-        // What it left in its place goes with this agent's leftovers at the latest.
+        // Anything that cannot be removed now is removed with this agent's leftovers at the latest.
         group.remove();
         None
     }
 
-    /// Removes those that have waited long enough; gives back what the kernel does not remove.
+    /// Removes the spares that have been idle too long. Returns those that the kernel cannot
+    /// remove.
     pub(super) fn trim(&mut self) -> Vec<Group> {
         let mut left = Vec::new();
         let waiting = std::mem::take(&mut self.waiting);
@@ -76,7 +77,7 @@ impl Spares {
     }
 }
 
-/// Whether a container isolated like this cannot have changed its groups, nor made any below.
+/// Whether a container with this isolation can neither modify its cgroups nor create child cgroups.
 pub(super) fn are_out_of_reach(spec: &IsolationSpec) -> bool {
     let hardening = &spec.hardening;
     let as_root = hardening.sys_read_only && hardening.denies_sys_admin();
@@ -84,17 +85,19 @@ pub(super) fn are_out_of_reach(spec: &IsolationSpec) -> bool {
     spec.mounts.is_some() && (as_root || as_user)
 }
 
-/// Whether groups with these settings may be kept: those of cpusets change while they are used.
+/// Whether cgroups with these settings may be reused. Cpusets may not, because they change while in
+/// use.
 pub(super) fn may_keep(version: Version, settings: &[Setting]) -> bool {
     let is_steady = |setting: &Setting| setting.controller() != Controller::Cpuset;
     version == Version::V1 && settings.iter().all(is_steady)
 }
 
 impl Group {
-    /// Whether nothing is in it and next to nothing charged to it.
+    /// Whether the cgroups have no processes and almost no charged memory.
     fn is_as_new(&self) -> bool {
         let is_deserted = |path: &Path| read(path, "tasks").is_some_and(|t| t.is_empty());
-        // Every process enters all groups, and one counter is cheaper than a list for each.
+        // Every process joins all of the cgroups, and reading one counter is cheaper than a process
+        // list for each.
         let is_empty = || {
             let mut paths = self.paths.iter().map(|(_, path)| path);
             match paths
@@ -114,7 +117,7 @@ impl Group {
                 .is_none_or(|(_, path)| self.is_light(path))
     }
 
-    /// Whether little is charged to its memory; its peaks begin anew.
+    /// Whether little memory is charged to the cgroup. Also resets its peak counters.
     fn is_light(&self, path: &Path) -> bool {
         let charged = number(path, "memory.usage_in_bytes");
         let left_max = LEFT_BYTES_MAX.min(self.limit_bytes / LEFT_PART_MAX);
@@ -124,13 +127,13 @@ impl Group {
             && write_existing(&path.join("memory.max_usage_in_bytes"), "0").is_ok()
     }
 
-    /// Gives it to another container; false when the kernel refuses it in part.
+    /// Renames the cgroups for another container. Returns false if the kernel rejects any rename.
     fn rename(&mut self, container: &str) -> bool {
         let paths = self.paths.iter_mut().chain(&mut self.memory);
         let mut renamed = Vec::new();
         for (_, path) in paths {
             let new = path.with_file_name(container);
-            // The memory group stands twice.
+            // The memory cgroup is listed twice.
             if !renamed.contains(&new) && fs::rename(&*path, &new).is_err() {
                 return false;
             }

@@ -1,4 +1,4 @@
-//! How one container is isolated: what isolators have gathered for its init and its task.
+//! The isolation settings that the isolators collect for a container's init and task.
 
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
@@ -16,19 +16,20 @@ use super::rootless::UserNamespace;
 /// How one container is isolated.
 #[derive(Debug)]
 pub(in super::super) struct IsolationSpec {
-    /// What the container gets of its own.
+    /// The namespaces to create for the container.
     pub(in super::super) namespaces: CloneFlags,
-    /// What is written in its cgroups, in this order within each controller.
+    /// The cgroup settings, written in this order within each controller.
     pub(super) settings: Vec<Setting>,
     /// It runs only when the rest of the machine leaves a core idle.
     pub(super) idle_priority: bool,
-    /// Bytes of memory past which it ends; `None` where nothing watches.
+    /// The memory usage in bytes above which the container is killed; `None` if no limit is
+    /// enforced.
     pub(super) memory_limit_bytes: Option<u64>,
-    /// What its init mounts; `None` where it has the machine's mounts.
+    /// The mounts that its init sets up; `None` if it uses the host's mounts.
     pub(in super::super) mounts: Option<Mounts>,
-    /// What its task loses right before it runs.
+    /// The restrictions applied to its task just before it runs.
     pub(in super::super) hardening: Hardening,
-    /// Where the agent is not root.
+    /// The user namespace to create if the agent is not root.
     pub(in super::super) user_namespace: Option<UserNamespace>,
     /// The user namespace that its task enters, for an image whose host user is not root.
     pub(in super::super) id_mapped: Option<OwnedFd>,
@@ -37,7 +38,7 @@ pub(in super::super) struct IsolationSpec {
 }
 
 impl IsolationSpec {
-    /// What a container has before any isolator adds to it.
+    /// The initial spec of a container, before any isolator adds to it.
     pub(super) fn of(launch: &Launch) -> Self {
         let mut spec = Self::default();
         let asked = launch.confinement.as_ref();
@@ -62,7 +63,7 @@ impl Default for IsolationSpec {
     }
 }
 
-/// What the init of a container mounts before its task runs.
+/// The mounts that a container's init sets up before its task runs.
 #[derive(Debug)]
 pub(in super::super) struct Mounts {
     pub(super) own_proc: bool,
@@ -76,30 +77,31 @@ pub(in super::super) struct Mounts {
     pub(super) dev: Option<OwnDev>,
     /// Set for a container with an image.
     pub(super) root: Option<RootFs>,
-    /// The launcher may open what is mounted, but not take it: the container's init does.
+    /// Whether the launcher can only open the sources, so that the container's init must clone
+    /// their mounts.
     pub(super) taken_inside: bool,
 }
 
-/// A volume that is open and checked, and where it goes.
+/// An opened and validated volume with its mount point.
 #[derive(Debug)]
 pub(super) struct Mounted {
     pub(super) tree: OwnedFd,
     pub(super) target: Target,
-    /// What the mount refuses.
+    /// The mount's restrictions.
     pub(super) refuses: Refuses,
-    /// The tree is a file system in memory with one file, which is the volume.
+    /// Whether the tree is an in-memory file system with one file, which is the volume.
     pub(super) is_secret: bool,
     /// Its directory, writable, if it is to receive the image's files.
     pub(super) populate: Option<OwnedFd>,
 }
 
-/// Where a volume goes.
+/// A volume's mount point.
 #[derive(Debug)]
 pub(super) enum Target {
     /// A path relative to the sandbox.
     Sandbox { sandbox: PathBuf, path: PathBuf },
     /// An absolute path.
     Machine(PathBuf),
-    /// An absolute path in an image, made when it is missing.
+    /// An absolute path in an image, created if it is missing.
     Image(PathBuf),
 }

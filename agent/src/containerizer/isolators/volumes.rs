@@ -1,9 +1,9 @@
 //! `volume/host_path` and `volume/sandbox_path`.
 //!
-//! A volume is opened and checked before the container exists, and what was opened is what gets
-//! mounted: swapping a link afterwards changes nothing (runc's CVE-2021-30465). Host paths must
-//! lie below a folder that the operator has opened to tasks, links included. Without mounts of
-//! its own a container gets sandbox volumes as links, and no others.
+//! A volume is opened and checked before the container exists, and the opened descriptor is
+//! mounted, so swapping a symlink afterwards has no effect (runc's CVE-2021-30465). Host paths,
+//! with symlinks resolved, must be below a directory that the operator allows for tasks. A
+//! container without a mount namespace gets sandbox volumes as symlinks, and no other volumes.
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
@@ -27,11 +27,11 @@ use crate::core::confinement::{Source, Volume};
 use crate::core::image::SANDBOX;
 use crate::isolation::Isolator;
 
-/// The volumes of one kind.
+/// The isolator for one kind of volume.
 #[derive(Debug)]
 pub(super) struct Volumes {
     isolator: Isolator,
-    /// Folders that tasks may mount from.
+    /// The host directories that tasks may mount from.
     host_paths: Vec<PathBuf>,
     mounts: bool,
 }
@@ -108,7 +108,7 @@ impl Volumes {
             is_secret,
             populate,
         });
-        // What lies deeper is mounted later.
+        // Deeper mount points are mounted later.
         mounts.volumes.sort_by_key(|mounted| mounted.target.depth());
         Ok(())
     }
@@ -170,7 +170,7 @@ impl Volumes {
             let below = path.strip_prefix(root).ok()?;
             Some((root, below))
         });
-        // The innermost of nested ones has the last word on links.
+        // If allowed directories are nested, symlinks must stay within the innermost one.
         let (root, below) = allowed
             .max_by_key(|(root, _)| root.components().count())
             .ok_or_else(|| VolumeMountError::HostPathNotAllowed {
@@ -243,7 +243,8 @@ impl Isolate for Volumes {
     }
 }
 
-/// Where a volume goes. A mount point in the sandbox is created, as a `directory` or else a file.
+/// A volume's mount point. In the sandbox it is created, as a directory if `directory` is set and
+/// otherwise as a file.
 pub(super) fn target_of(
     launch: &Launch,
     volume: &Volume,
@@ -291,7 +292,7 @@ impl Target {
     }
 }
 
-/// Whom new folders belong to.
+/// The owner of new directories.
 #[derive(Debug, Clone, Copy)]
 struct Owner(Option<(u32, u32)>);
 
@@ -327,7 +328,7 @@ fn folder(path: &Path) -> Result<OwnedFd, Errno> {
     openat2(AT_FDCWD, path, OpenHow::new().flags(flags))
 }
 
-/// Opens what is there, links followed as long as they stay below.
+/// Opens an existing path, following symlinks only while they stay below `root`.
 fn open_below(root: BorrowedFd<'_>, path: &Path) -> Result<OwnedFd, Errno> {
     let path = if path.as_os_str().is_empty() {
         Path::new(".")
@@ -339,7 +340,7 @@ fn open_below(root: BorrowedFd<'_>, path: &Path) -> Result<OwnedFd, Errno> {
     openat2(root, path, OpenHow::new().flags(flags).resolve(resolve))
 }
 
-/// The same, but missing directories are created, as under Docker.
+/// Like `open_below`, but creates missing directories, as Docker does.
 fn open_or_make(root: BorrowedFd<'_>, path: &Path) -> Result<OwnedFd, Errno> {
     for above in path.ancestors() {
         let opened = match open_below(root, above) {
@@ -359,8 +360,8 @@ fn open_or_make(root: BorrowedFd<'_>, path: &Path) -> Result<OwnedFd, Errno> {
     Err(Errno::ENOENT)
 }
 
-/// Makes a path step by step and follows no link; folders, and a file at its end unless
-/// `directory`.
+/// Creates a path component by component without following symlinks. The last component is a file
+/// unless `directory` is set.
 fn make_below(
     root: BorrowedFd<'_>,
     path: &Path,
@@ -409,7 +410,8 @@ pub(super) fn is_directory(fd: BorrowedFd<'_>) -> bool {
     })
 }
 
-/// Whether this is no file of a disk but a door to the kernel (runc's CVE-2025-31133 and kin).
+/// Whether this is on a kernel file system such as `/proc` or `/sys` (runc's CVE-2025-31133 and
+/// related ones).
 fn is_kernels(fd: BorrowedFd<'_>) -> bool {
     let Ok(stat) = fstatfs(fd) else {
         return true;
@@ -441,7 +443,7 @@ fn check_machine_target(path: &Path) -> Result<(), VolumeMountError> {
     }
 }
 
-/// A volume of a container without mounts of its own.
+/// Opens a volume's source in the sandbox, creating it as a directory if it is missing.
 fn open_in_sandbox(
     sandbox: BorrowedFd<'_>,
     sandbox_path: &Path,
@@ -475,7 +477,7 @@ fn link(
             _ => return Err(Errno::EINVAL),
         };
         let parent = make_below(sandbox, parent, true, owner)?;
-        // An earlier run of a restarted task has made it.
+        // An earlier run of a restarted task has created the link.
         if nix::fcntl::readlinkat(&parent, Path::new(name)).is_ok_and(|to| source == to) {
             return Ok(());
         }

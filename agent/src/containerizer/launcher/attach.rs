@@ -1,5 +1,5 @@
-//! The terminal that a task was started with, for people who type there: a copy of its init's side
-//! goes through the socket that came with the order. New terminals for sessions go the same way.
+//! Attaching to a task's terminal: a copy of the init's side is sent through the socket that came
+//! with the request. New terminals for sessions are sent the same way.
 
 use std::fs::File;
 use std::io::IoSlice;
@@ -16,13 +16,13 @@ use super::error::TerminalLookupError;
 use super::exec::is_alive;
 
 impl Launcher {
-    /// Sends the terminal of a container's task through the socket that came with the order, or a
-    /// sentence why not.
+    /// Sends the terminal of a container's task, or an error message, through the socket that came
+    /// with the request.
     pub(in super::super) fn attach(&mut self, container: u64) {
         self.send_terminal(self.terminal_of(container));
     }
 
-    /// The same with a new terminal in the container's `/dev/pts`.
+    /// Like `attach`, but sends a new terminal from the container's `/dev/pts`.
     pub(in super::super) fn open_terminal(&mut self, container: u64) {
         let terminal = self.new_terminal(container);
         self.send_terminal(terminal.ok_or(TerminalLookupError::CannotAllocate));
@@ -41,7 +41,7 @@ impl Launcher {
             .flags(OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC)
             .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
         let terminal = is_alive(&handle).then(|| openat2(&root, "dev/pts/ptmx", how))?;
-        // The host's own is closed to ordinary users.
+        // The host's `/dev/pts/ptmx` is not accessible to ordinary users.
         let terminal = terminal.or_else(|_| openat2(&root, "dev/ptmx", how));
         terminal.ok().filter(|terminal| sys::is_terminal(terminal))
     }
@@ -51,7 +51,7 @@ impl Launcher {
             return;
         };
         let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
-        // Whoever asked may be gone.
+        // The requester may be gone.
         let _ = match terminal {
             Ok(terminal) => {
                 let (parts, passed) = ([IoSlice::new(b"t")], [terminal.as_raw_fd()]);

@@ -1,4 +1,4 @@
-//! What a launcher knows of one container.
+//! The launcher's state for one container.
 
 use std::os::fd::{AsFd, OwnedFd};
 
@@ -14,44 +14,45 @@ use super::super::sys;
 use super::super::sys::Usage;
 use super::pool::Orders;
 
-/// One container, from its launch until it is over.
+/// One container, from its launch until it terminates.
 pub(in super::super) struct Container {
     pub(in super::super) init: Pid,
     pub(in super::super) uuid: u128,
-    /// Its init is the first process of its own pid namespace.
+    /// Whether its init is PID 1 of its own namespace.
     pub(in super::super) pid_namespace: bool,
-    /// The executor's run whose process namespace it is in.
+    /// The executor run whose PID namespace it shares.
     pub(in super::super) shared_pid: Option<u128>,
-    /// The container that it is in.
+    /// The uuid of its parent container, if it is nested.
     pub(in super::super) beside: Option<u128>,
-    /// Its init may serve again afterwards, and this is how it is told.
+    /// The channel to its init, if that can be reused afterwards.
     pub(in super::super) orders: Option<Orders>,
-    /// Set when an earlier launcher began it: a handle on its init, while that lives.
+    /// Set if an earlier launcher started it. Holds a pidfd for its init while that is alive.
     pub(in super::super) recovered: Option<Option<OwnedFd>>,
-    /// Its file of the journal.
+    /// The number of the journal file that records it.
     pub(in super::super) file: u64,
-    /// The agent does not know it.
+    /// Whether the agent does not know this container.
     pub(super) disowned: bool,
     pub(in super::super) group: Option<Group>,
     pub(super) memory_watch: MemoryWatch,
-    /// Its own limit was hit: the kernel said so before it killed, or we killed first.
+    /// Whether its own memory limit was hit: the kernel reported that before killing, or the
+    /// launcher killed first.
     pub(super) memory_exceeded: bool,
     pub(in super::super) program: Program,
     pub(in super::super) started: bool,
     pub(in super::super) failure: Option<(i32, i32)>,
     pub(in super::super) ended: Option<(i32, Usage)>,
-    /// Set when it is being destroyed: how often that was retried.
+    /// Set while it is being destroyed: the number of retries so far.
     pub(super) destroying: Option<u32>,
 }
 
-/// How it is noticed that a container hits its memory limit.
+/// How the launcher detects that a container hits its memory limit.
 pub(super) enum MemoryWatch {
-    /// By nobody, or by the kernel.
+    /// The limit is not monitored, or the kernel handles it.
     Off,
-    /// Not yet, after so many retries. Most containers end before; what became of their limit
-    /// shows in their groups.
+    /// Not monitored yet; holds the number of retries so far. Most containers exit earlier, and
+    /// their cgroups then show whether the limit was hit.
     Later(u32),
-    /// Readable when the limit is hit, or one above it.
+    /// The descriptor becomes readable when this limit or an ancestor's is hit.
     On(Alarm),
 }
 
@@ -64,12 +65,12 @@ impl Container {
         self.recovered.is_some() && !self.started && self.failure.is_none()
     }
 
-    /// Sends a signal to its first process and to no other that may have the same number.
+    /// Sends a signal to its init, and never to another process that reuses the PID.
     pub(in super::super) fn signal(&mut self, signal: Signal) -> Result<(), Errno> {
-        // It could come when the init already serves another container.
+        // Do not reuse the init: the signal could arrive when it already serves another container.
         self.orders = None;
         match &self.recovered {
-            // Our child keeps its number until we have reaped it.
+            // A child keeps its PID until it is reaped.
             None => kill(self.init, signal),
             Some(Some(process)) => sys::pidfd_kill(process.as_fd(), signal),
             Some(None) => Err(Errno::ESRCH),
@@ -77,8 +78,8 @@ impl Container {
     }
 }
 
-/// Watches the memory limit of a container. Without a descriptor to do it with, the kernel still
-/// keeps the limit, and the container's end says so.
+/// Monitors a container's memory limit. If no descriptor is available, the kernel still enforces
+/// the limit, and the container's exit reports it.
 pub(in super::super) fn watch(
     epoll: &Epoll,
     isolators: &mut Isolators,

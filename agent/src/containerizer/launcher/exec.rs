@@ -1,11 +1,11 @@
-//! Further programs in running containers, each kept by an [`ExecInit`]: sessions and nested
-//! containers.
+//! Additional programs in running containers, each supervised by an [`ExecInit`]: sessions and
+//! nested containers.
 //!
-//! A session ends when its program does, when the agent says so, when its container ends and
-//! when this launcher does. Nothing of it is written down: nobody could go on with it.
+//! A session ends when its program exits, when the agent closes it, or when its container or this
+//! launcher exits. Sessions are not persisted, because no client could resume one.
 //!
-//! A nested container is one of the launcher's containers like any other, but for its isolation and
-//! groups, which are those of the container that it is in, and that it ends with that.
+//! A nested container is like any other container of the launcher, except that it uses its parent's
+//! isolation and cgroups and is killed with its parent.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::{self, File};
@@ -36,7 +36,7 @@ use super::container::Container;
 use super::error::ContainerSpawnError;
 use super::start::Begun;
 
-/// How many retries before an exec init that does not end is killed.
+/// The number of retries after which an exec init that does not exit is killed.
 const CLOSE_RETRIES: u32 = 40;
 
 /// Namespaces as `/proc` names them.
@@ -49,10 +49,10 @@ const NAMESPACES: [(&str, CloneFlags); 6] = [
     ("uts", CloneFlags::CLONE_NEWUTS),
 ];
 
-/// The launcher's books of sessions.
+/// The launcher's table of sessions.
 #[derive(Debug, Default)]
 pub(in super::super) struct Sessions {
-    /// Descriptors that came and belong to orders that are about to be read.
+    /// Received descriptors that belong to requests which are about to be read.
     passed: VecDeque<OwnedFd>,
     open: BTreeMap<u64, Session>,
     by_uuid: BTreeMap<u128, u64>,
@@ -68,22 +68,22 @@ struct Session {
     started: bool,
     failure: Option<(i32, i32)>,
     ended: Option<i32>,
-    /// Set when it is being ended: how often that was retried.
+    /// Set while it is being closed: the number of retries so far.
     closing: Option<u32>,
 }
 
 impl Sessions {
-    /// Takes in descriptors that came over the socket.
+    /// Queues descriptors that were received over the socket.
     pub(in super::super) fn pass(&mut self, descriptors: impl IntoIterator<Item = OwnedFd>) {
         self.passed.extend(descriptors);
     }
 
-    /// The descriptor that came with an order which takes one.
+    /// Takes the descriptor that came with the current request.
     pub(in super::super) fn passed(&mut self) -> Option<OwnedFd> {
         self.passed.pop_front()
     }
 
-    /// Those that came with an order to start a program beside another.
+    /// Takes the three streams that came with a request to start a session.
     pub(super) fn take_streams(&mut self) -> Result<[OwnedFd; 3], ContainerSpawnError> {
         let mut passed = self.passed.drain(..3.min(self.passed.len()));
         match (passed.next(), passed.next(), passed.next()) {
@@ -98,7 +98,7 @@ impl Sessions {
         self.open.is_empty()
     }
 
-    /// Exec inits, by number.
+    /// The PIDs of the exec inits.
     pub(in super::super) fn pids(&self) -> impl Iterator<Item = i32> {
         self.by_pid.keys().copied()
     }
@@ -107,13 +107,13 @@ impl Sessions {
         self.open.values().any(|session| session.closing.is_some())
     }
 
-    /// Asks exec inits to end that have not ended yet.
+    /// Signals again the exec inits that are closing but have not exited yet.
     pub(super) fn retry(&mut self) {
         for session in self.open.values_mut() {
             if let Some(retries) = &mut session.closing {
                 *retries += 1;
                 if *retries > CLOSE_RETRIES {
-                    // Stopped, perhaps, by root inside the container.
+                    // Root inside the container may have stopped it.
                     session.kill();
                 } else {
                     session.close();
@@ -122,7 +122,7 @@ impl Sessions {
         }
     }
 
-    /// Everything in a session is to end.
+    /// Asks a session's exec init to kill all its processes.
     pub(super) fn close(&mut self, session: u64) {
         if let Some(session) = self.open.get_mut(&session) {
             session.closing.get_or_insert(0);
@@ -130,7 +130,7 @@ impl Sessions {
         }
     }
 
-    /// Every session is to end.
+    /// Closes every session.
     pub(super) fn close_all(&mut self) {
         for session in self.open.values_mut() {
             session.closing.get_or_insert(0);
@@ -148,7 +148,7 @@ impl Sessions {
         }
     }
 
-    /// An exec init said something.
+    /// Handles a report from an exec init.
     fn on_report(&mut self, uuid: u128, report: Report) -> Option<news::Kind> {
         let id = self.by_uuid.get(&uuid)?;
         let session = self.open.get_mut(id)?;
@@ -169,7 +169,7 @@ impl Sessions {
         }
     }
 
-    /// A child ended; what to tell when it was an exec init.
+    /// Handles a reaped child. Returns the event for the agent if the child was an exec init.
     fn on_reaped(&mut self, pid: i32) -> Option<news::Kind> {
         let id = self.by_pid.remove(&pid)?;
         let session = self.open.remove(&id)?;
@@ -179,7 +179,7 @@ impl Sessions {
                 id,
                 failure_message(&session.program, stage, errno),
             )),
-            // Killed with the container before it came so far.
+            // It was killed with the container before its program started.
             None if !session.started => news::Kind::Refused(Failed::new(id, ENDING.to_owned())),
             // An exec init that was killed reports nothing.
             None => news::Kind::Left(Left {
@@ -192,11 +192,11 @@ impl Sessions {
 
 impl Session {
     fn close(&self) {
-        // Our child keeps its number until we have reaped it.
+        // A child keeps its PID until it is reaped.
         let _ = kill(self.exec_init, DESTROY);
     }
 
-    /// Without asking the exec init.
+    /// Kills the session's processes directly, without the exec init's cooperation.
     fn kill(&self) {
         tree::kill_tree(self.exec_init, &BTreeSet::new());
         let _ = kill(self.exec_init, Signal::SIGKILL);
@@ -250,7 +250,7 @@ impl Launcher {
         Ok(())
     }
 
-    /// What it takes to keep the program of `launch` in a running container.
+    /// Builds the exec init that supervises the program of `launch` in a running container.
     fn exec_init(
         &mut self,
         uuid: u128,
@@ -264,7 +264,7 @@ impl Launcher {
             .get_mut(&container)
             .filter(|container| container.can_be_entered())
             .ok_or(ContainerSpawnError::Exiting)?;
-        // What is entered may be there when the task has ended.
+        // Do not reuse the init: the added program may still be running after the task has exited.
         container.orders = None;
         let container_uuid = container.uuid;
         let handle = container
@@ -272,7 +272,7 @@ impl Launcher {
             .map_err(|_| ContainerSpawnError::Exiting)?;
         let namespaces = foreign_namespaces(container.init)
             .map_err(|error| ContainerSpawnError::InspectNamespaces { error })?;
-        // The number was the container's all along: its handle still names a process.
+        // If the pidfd's process is still alive, the PID belonged to the container all along.
         if !is_alive(&handle) {
             return Err(ContainerSpawnError::Exiting);
         }
@@ -299,7 +299,7 @@ impl Launcher {
         })
     }
 
-    /// The user namespace of the topmost container around the one with this uuid.
+    /// The user namespace of the outermost ancestor of the container with this uuid.
     fn user_namespace_around(&self, uuid: u128) -> Option<OwnedFd> {
         let container = self.containers.values().find(|c| c.uuid == uuid)?;
         if let Some(parent) = container.beside {
@@ -310,7 +310,7 @@ impl Launcher {
         is_alive(&handle).then_some(namespace)
     }
 
-    /// The group of the container of this uuid, or of the one that it is in.
+    /// The cgroups of the container with this uuid, or of its nearest ancestor that has any.
     fn group_around(&self, mut uuid: u128) -> Option<&Group> {
         loop {
             let container = self.containers.values().find(|c| c.uuid == uuid)?;
@@ -321,15 +321,15 @@ impl Launcher {
         }
     }
 
-    /// Starts a program in the running container of this number that is a container itself: the
-    /// journal knows it, and it goes on when this launcher ends.
+    /// Starts a nested container in the running container with this number. It is recorded in the
+    /// journal and can survive this launcher.
     pub(super) fn begin_beside(
         &mut self,
         launch: &Launch,
         uuid: u128,
         (parent, folder): (u64, OwnedFd),
     ) -> Result<Begun, ContainerSpawnError> {
-        // Not the container's, where it may be anything.
+        // Use the host's `/dev/null`, because the container's could be anything.
         let nothing = File::open("/dev/null");
         let nothing = nothing.map_err(|error| ContainerSpawnError::OpenDevNull { error })?;
         let stdio = Stdio::Logged {
@@ -351,7 +351,7 @@ impl Launcher {
         })
     }
 
-    /// Kills every container that is in this one, which has ended.
+    /// Kills all containers nested in this one, which has terminated.
     pub(super) fn kill_those_in(&mut self, uuid: u128) {
         for (_, id) in self.inside.range((uuid, 0)..=(uuid, u64::MAX)) {
             let Some(container) = self.containers.get_mut(id) else {
@@ -365,8 +365,8 @@ impl Launcher {
         }
     }
 
-    /// Forks into the pid namespace of the container, where it has one. That namespace is the
-    /// children's alone: this process stays in its own, and so do its later children.
+    /// Forks into the container's PID namespace, if it has one. Only the child enters it: this
+    /// process and its later children stay in their own.
     fn fork_exec_init(&mut self, exec_init: ExecInit) -> Result<Pid, ContainerSpawnError> {
         let enters_pids = exec_init.namespaces.contains(CloneFlags::CLONE_NEWPID);
         let forked = if enters_pids {
@@ -377,20 +377,20 @@ impl Launcher {
         match forked {
             Ok(Fork::Child) => exec_init.run(&mut self.stack),
             Ok(Fork::Parent(pid)) => Ok(pid),
-            // A namespace whose first process is gone takes no more.
+            // A PID namespace whose first process has exited accepts no new processes.
             Err(Errno::ENOMEM) => Err(ContainerSpawnError::Exiting),
             Err(errno) => Err(ContainerSpawnError::Enter { errno }),
         }
     }
 
-    /// A record of a session.
+    /// Handles a report from a session's exec init.
     pub(super) fn on_session_report(&mut self, uuid: u128, report: Report) {
         if let Some(kind) = self.sessions.on_report(uuid, report) {
             self.tell(kind);
         }
     }
 
-    /// A child that is no init ended.
+    /// Handles the exit of a child that is not a container's init.
     pub(super) fn on_exec_init_reaped(&mut self, pid: i32) {
         if let Some(kind) = self.sessions.on_reaped(pid) {
             self.tell(kind);
@@ -402,8 +402,8 @@ impl Launcher {
 pub(super) fn fork_beside(process: &OwnedFd, namespaces: CloneFlags) -> Result<Fork, Errno> {
     let number = |error: io::Error| Errno::from_raw(error.raw_os_error().unwrap_or(libc::EIO));
     let own = File::open("/proc/self/ns/pid").map_err(number)?;
-    // Inside, the child is seen by root before it can do anything about that itself: until then
-    // this program's file and memory must be out of reach (runc's CVE-2019-5736).
+    // Root in the container can see the child before the child can protect itself, so this
+    // program's file and memory must already be inaccessible (runc's CVE-2019-5736).
     let dumpable = prctl::get_dumpable().unwrap_or(true);
     setns(process.as_fd(), CloneFlags::CLONE_NEWPID)?;
     let _ = prctl::set_dumpable(false);
@@ -413,8 +413,8 @@ pub(super) fn fork_beside(process: &OwnedFd, namespaces: CloneFlags) -> Result<F
     }
     let _ = prctl::set_dumpable(dumpable);
     if setns(own.as_fd(), CloneFlags::CLONE_NEWPID).is_err() {
-        // Every later container would be a part of this one. The agent starts another launcher,
-        // which takes up the containers.
+        // Every later container would start inside this one. The agent starts another launcher,
+        // which recovers the containers.
         sys::exit_now(1);
     }
     forked
@@ -425,10 +425,10 @@ impl Container {
         self.started && self.ended.is_none() && self.destroying.is_none()
     }
 
-    /// A handle on its first process.
+    /// A pidfd for its init.
     pub(in super::super) fn handle(&self) -> io::Result<OwnedFd> {
         match &self.recovered {
-            // Our child keeps its number until we have reaped it.
+            // A child keeps its PID until it is reaped.
             None => Ok(sys::pidfd_open(self.init.as_raw())?),
             Some(Some(handle)) => handle.try_clone(),
             Some(None) => Err(Errno::ESRCH.into()),
@@ -436,13 +436,13 @@ impl Container {
     }
 }
 
-/// Whether a process has not ended yet.
+/// Whether the process of a pidfd is still running.
 pub(super) fn is_alive(handle: &OwnedFd) -> bool {
     let mut waiting = [PollFd::new(handle.as_fd(), PollFlags::POLLIN)];
     poll(&mut waiting, PollTimeout::ZERO) == Ok(0)
 }
 
-/// In which namespaces a process is and we are not.
+/// The namespaces in which a process differs from this one.
 pub(super) fn foreign_namespaces(pid: Pid) -> io::Result<CloneFlags> {
     let mut foreign = CloneFlags::empty();
     for (name, flag) in NAMESPACES {

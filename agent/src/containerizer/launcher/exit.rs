@@ -1,4 +1,4 @@
-//! How containers end: inits are reaped and heard, what is left goes, and the agent is told.
+//! Container exits: reaps inits, reads their reports, cleans up, and notifies the agent.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use super::Launcher;
 use super::container::{Container, MemoryWatch};
 
 impl Launcher {
-    /// Reaps ended inits and tells what became of their tasks.
+    /// Reaps exited inits and reports their tasks' outcomes.
     pub(in super::super) fn reap(&mut self) {
         while let Ok(Some(_)) = self.children.read_signal() {}
         let (mut ended, mut others) = (Vec::new(), Vec::new());
@@ -26,7 +26,7 @@ impl Launcher {
             Some(id) => ended.push((id, reaped.usage)),
             None => others.push(reaped.pid.as_raw()),
         });
-        // An init writes its report before it ends: after reaping, the report is in the pipe.
+        // An init writes its report before it exits, so the report is in the pipe after reaping.
         self.read_reports();
         for pid in others {
             self.idle.forget(pid);
@@ -79,7 +79,7 @@ impl Launcher {
         }
     }
 
-    /// An init that may serve again has seen its container through.
+    /// Returns a reusable init to the pool after its container has terminated.
     fn free_init(&mut self, id: u64) {
         let Some(container) = self.containers.get_mut(&id) else {
             return;
@@ -89,7 +89,7 @@ impl Launcher {
         };
         let init = container.init;
         if self.agent_gone {
-            // It ends, and its container with it.
+            // The init exits, which finishes its container.
             return;
         }
         self.idle.add(init, orders);
@@ -99,8 +99,8 @@ impl Launcher {
         }
     }
 
-    /// The init of a container has ended and itself used that much: tells how the task ended and
-    /// cleans up.
+    /// Reports a task's outcome and cleans up after its container. `own_usage` is the resource
+    /// usage of the init.
     pub(super) fn finish(&mut self, id: u64, mut container: Container, own_usage: &Usage) {
         let verdict = self.memory_verdict(&mut container);
         self.by_uuid.remove(&container.uuid);
@@ -115,7 +115,7 @@ impl Launcher {
             self.leave_shared_pid(shared_pid);
         }
         if container.ended.is_none() && container.failure.is_none() && !container.pid_namespace {
-            // The init was killed; what it guarded has become ours.
+            // The init was killed, so its descendants have become the launcher's children.
             self.kill_orphans();
         }
         let short = verdict.and_then(|verdict| verdict.short);
@@ -125,7 +125,7 @@ impl Launcher {
             Some(group) if as_it_was => self.isolators.keep(group),
             group => group,
         };
-        // Usually nothing is left in it, and then there is nothing to kill.
+        // The cgroups are usually empty, and then there is nothing to kill.
         if let Some(mut group) = group
             && !group.remove()
         {
@@ -161,7 +161,7 @@ impl Launcher {
                 })
             }
             Some(_) | None => {
-                // A destroyed init reports nothing; its own usage then holds that of its tree.
+                // A destroyed init reports nothing. Its own usage then includes that of its tree.
                 let (status, usage) = container.ended.unwrap_or((libc::SIGKILL, *own_usage));
                 let nanos =
                     |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
@@ -180,8 +180,7 @@ impl Launcher {
         self.tell(kind);
     }
 
-    /// What became of the memory limit of a container that is over; nobody listens for it any
-    /// more.
+    /// Stops monitoring a terminated container's memory limit and returns the memory report.
     fn memory_verdict(&mut self, container: &mut Container) -> Option<MemoryVerdict> {
         let watch = std::mem::replace(&mut container.memory_watch, MemoryWatch::Off);
         let mut verdict = container.group.as_ref()?.memory_verdict()?;
@@ -196,7 +195,7 @@ impl Launcher {
         Some(verdict)
     }
 
-    /// Kills every child that is neither init nor exec init, with all below it.
+    /// Kills every child that is neither an init nor an exec init, with all its descendants.
     fn kill_orphans(&mut self) {
         let inits: BTreeSet<i32> = self
             .by_pid
@@ -209,7 +208,8 @@ impl Launcher {
         while !tree::descendants(getpid(), &inits).is_empty() {
             tree::kill_tree(getpid(), &inits);
             match sys::reap(Wait::Block) {
-                // The turn after the next finishes it: its report, if any, is in the pipe.
+                // An init was reaped here, so its container must be finished too. Its report, if
+                // any, is in the pipe.
                 Ok(Some(reaped)) if self.by_pid.contains_key(&reaped.pid.as_raw()) => {
                     self.read_reports();
                     if let Some(id) = self.by_pid.remove(&reaped.pid.as_raw())

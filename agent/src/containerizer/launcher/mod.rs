@@ -1,17 +1,21 @@
-//! The launcher process: single-threaded, no runtime, one container init for each running task.
+//! The launcher process: single-threaded, without an async runtime, with one container init for
+//! each running task.
 //!
-//! It hears orders on a socket, forks inits, gathers their reports from one pipe, reaps them and
-//! cleans up behind them. It ends with its agent. Containers do not, unless the agent said so:
-//! the launcher of the next agent finds them in the journal ([`self::recover`]). So nothing that
-//! must not be lost is known here alone, and it may be killed at any instant.
+//! It receives requests on a socket, forks inits, collects their reports from one pipe, reaps them
+//! and cleans up after them. It exits with its agent. Containers survive unless the agent is
+//! configured otherwise, and the next agent's launcher finds them in the journal
+//! ([`self::recover`]). So the launcher is never the only holder of essential state and can be
+//! killed at any time.
 //!
-//! - `start`, `exit`: a container's begin and end. `container`: the books of one.
-//! - `recover`: containers that an earlier launcher began.
-//! - `pool`: inits that serve one container after another.
-//! - `exec`: further programs in containers. `attach`: the terminal that a task was started with.
-//! - `shared_pid`: process namespaces that several containers share.
+//! - `start`, `exit`: starting a container and handling its exit. `container`: the state of one
+//!   container.
+//! - `recover`: containers that an earlier launcher started.
+//! - `pool`: inits that are reused for successive containers.
+//! - `exec`: additional programs in containers. `attach`: the terminal that a task was started
+//!   with.
+//! - `shared_pid`: PID namespaces that several containers share.
 //!
-//! What is started and when it is ended is decided by the agent's core.
+//! The agent's core decides what to start and when to kill it.
 
 mod attach;
 mod container;
@@ -58,36 +62,38 @@ use pool::Idle;
 use recover::{TakenOver, Unreleased};
 use shared_pid::SharedPids;
 
-/// Orders handled before looking at what else happened: reaping must keep up with forking.
+/// How many requests are handled before other events are checked, so that reaping keeps up with
+/// forking.
 const ORDERS_PER_TURN: usize = 16;
-/// How much is read at a time; whole records of reports.
+/// The size of one read: a whole number of report records.
 const BUFFER_LEN: usize = 16 * 1024 / report::LEN * report::LEN;
-/// How long an init in plain mode may take to kill its tree before it is killed itself, and how
-/// often groups that could not be removed are tried again.
+/// The retry interval for inits without a PID namespace that have not killed their trees yet, and
+/// for cgroups that could not be removed.
 const RETRY: Duration = Duration::from_millis(50);
-/// After how many retries a memory limit is watched.
+/// The number of retries after which a container's memory limit is monitored.
 const WATCH_RETRIES: u32 = 1;
-/// How many retries before an init that does not end is killed.
+/// The number of retries after which an init that does not exit is killed.
 const DESTROY_RETRIES: u32 = 40;
 
-/// What processes of this kind are called; the kernel keeps 15 bytes.
+/// The launcher's process name. The kernel keeps 15 bytes.
 pub(super) const NAME: &str = "allot-launcher";
 
 const TOKEN_SOCKET: u64 = u64::MAX;
 const TOKEN_REPORTS: u64 = u64::MAX - 1;
 const TOKEN_CHILDREN: u64 = u64::MAX - 2;
-/// With the number of a container: its first process, which is not our child, has ended.
+/// Combined with a container's number: its init, which is not a child of this launcher, has exited.
 pub(super) const TOKEN_RECOVERED: u64 = 1 << 63;
 
 /// Runs the launcher on the socket `socket_fd` until the agent is gone; returns the exit status.
 ///
-/// Must be the only thing that its process does, before any thread is started.
+/// The calling process must do nothing else and must not have started any thread.
 #[must_use]
 pub fn launcher_main(socket_fd: i32) -> i32 {
     match Launcher::new(socket_fd).and_then(|mut launcher| launcher.run()) {
         Ok(()) => 0,
         Err(error) => {
-            // The agent passes its standard error on to us; it has no other way to hear of this.
+            // The launcher inherits the agent's standard error, which is the only way left to
+            // report this.
             let _ = writeln!(io::stderr(), "the launcher exited: {error}");
             1
         }
@@ -97,27 +103,27 @@ pub fn launcher_main(socket_fd: i32) -> i32 {
 pub(super) struct Launcher {
     socket: UnixStream,
     inbox: Inbox,
-    /// Where bytes are read to. Not on the stack: each fork makes pages that are written to anew
-    /// cost a fault.
+    /// The read buffer. It is not on the stack, because after each fork every page that is written
+    /// again costs a fault.
     pub(super) buffer: Box<[u8]>,
     outbox: Vec<u8>,
-    /// The socket took less than there was.
+    /// Whether the socket accepted only part of the outbox.
     waits_to_send: bool,
     pub(super) epoll: Epoll,
     pub(super) children: SignalFd,
     pub(super) reports: OwnedFd,
     pub(super) stack: ChildStack,
-    /// Soft and hard limit of open files as tasks get them: those we were started with.
+    /// The soft and hard limits on open files for tasks: those that the launcher was started with.
     pub(super) open_files: (u64, u64),
     pub(super) agent_gone: bool,
-    /// Containers go on without us.
+    /// Whether containers survive the launcher.
     pub(super) outlive: bool,
-    /// Held until the end: no other launcher begins anything meanwhile.
+    /// Held until exit, so that no other launcher starts containers meanwhile.
     pub(super) lock: Option<File>,
     pub(super) journal: Option<Journal>,
     pub(super) isolators: Isolators,
     pub(super) containers: BTreeMap<u64, Container>,
-    /// Those that are in another one: the uuid of that, and their numbers.
+    /// The nested containers, each as its parent's uuid and its own number.
     pub(super) inside: BTreeSet<(u128, u64)>,
     pub(super) sessions: Sessions,
     pub(super) shared_pids: SharedPids,
@@ -127,18 +133,18 @@ pub(super) struct Launcher {
     pub(super) idle: Idle,
     /// Opened before the launcher leaves the mount namespace that its executable belongs to.
     pub(super) own_program: nix::Result<sys::OwnProgram>,
-    /// Containers whose ends the agent has not written down yet.
+    /// The containers whose exit the agent has not persisted yet.
     pub(super) unreleased: Unreleased,
-    /// Groups whose removal the kernel refused for the moment.
+    /// The cgroups that the kernel could not remove yet.
     pub(super) leftover_groups: Vec<Group>,
 }
 
 impl Launcher {
     fn new(socket_fd: i32) -> io::Result<Self> {
         let _ = prctl::set_name(&CString::new(NAME).unwrap_or_default());
-        // A Ctrl-C on the agent's terminal is the agent's to answer.
+        // Only the agent handles a Ctrl-C on its terminal.
         let _ = setsid();
-        // Orphans of inits that were killed come to us instead of leaving.
+        // Orphans of killed inits become the launcher's children instead of escaping.
         prctl::set_child_subreaper(true)?;
         SigSet::all().thread_block()?;
         sys::default_signals();
@@ -152,7 +158,7 @@ impl Launcher {
             drop(given);
         }
         sys::park_fd(null.into(), 0)?;
-        // Taken now, so that nothing else gets this number before the journal does.
+        // Reserve this descriptor number for the journal.
         sys::park_fd(File::open("/dev/null")?.into(), JOURNAL_FD)?;
         let (read_end, write_end) = pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)?;
         let reports = sys::dup_above(read_end.as_fd(), 10)?;
@@ -178,7 +184,7 @@ impl Launcher {
             let _ = null.into_raw_fd();
         }
         let open_files = getrlimit(Resource::RLIMIT_NOFILE)?;
-        // Each container may take a descriptor of ours.
+        // Each container may use one of the launcher's descriptors.
         let _ = setrlimit(Resource::RLIMIT_NOFILE, open_files.1, open_files.1);
         Ok(Self {
             socket,
@@ -228,7 +234,8 @@ impl Launcher {
                 Err(Errno::EINTR) => 0,
                 other => other?,
             };
-            // Under load the timeout never passes; every so many turns count as one.
+            // Under load the timeout never expires, so a fixed number of busy turns counts as one
+            // timeout.
             busy_turns = if n_ready == 0 { 0 } else { busy_turns + 1 };
             let idle = (n_ready == 0 && !more_orders) || busy_turns % 256 == 255;
             let (mut has_reports, mut has_exits) = (false, false);
@@ -243,7 +250,7 @@ impl Launcher {
                     id => self.on_memory_alarm(id),
                 }
             }
-            // `wait4` visits every child, so it is not called for each order.
+            // `wait4` visits every child, so it is not called for each request.
             if has_exits || idle {
                 self.reap();
             } else if has_reports {
@@ -301,7 +308,7 @@ impl Launcher {
         self.outbox.clear();
         let _ = self.epoll.delete(&self.socket);
         self.idle.clear();
-        // Whom they talk to is gone with the agent.
+        // The sessions' clients were connected through the agent.
         self.sessions.close_all();
         if self.outlive {
             return;
@@ -312,7 +319,7 @@ impl Launcher {
         }
     }
 
-    /// Handles some orders; true when there are more.
+    /// Handles a batch of requests. Returns true if more may be pending.
     fn obey(&mut self) -> io::Result<bool> {
         for _ in 0..ORDERS_PER_TURN {
             let order: Option<Order> = self.inbox.next().map_err(io::Error::other)?;
@@ -370,7 +377,7 @@ impl Launcher {
         let (lock, journal, past) = taken_over.into_parts();
         self.lock = Some(lock);
         self.journal = Some(journal);
-        // The agent waits for this before all other news.
+        // The agent expects `Ready` before all other events.
         let news = std::mem::take(&mut self.outbox);
         ready.n_unknown = self.recover_all(&set_up.recover, past);
         let recovered = std::mem::replace(&mut self.outbox, news);
@@ -378,7 +385,7 @@ impl Launcher {
         self.outbox.extend(recovered);
     }
 
-    /// Watches the limits of those containers that have lived for a moment.
+    /// Starts monitoring the memory limits of containers that have run for a short while.
     fn watch_limits(&mut self) {
         let mut hit = Vec::new();
         for (id, container) in &mut self.containers {
@@ -394,7 +401,7 @@ impl Launcher {
                 continue;
             };
             container.memory_watch = watch(&self.epoll, &mut self.isolators, group, *id);
-            // What happened before shows as well.
+            // This also detects a limit that was hit before monitoring started.
             let short = group.memory_verdict().and_then(|verdict| verdict.short);
             if short == Some(Short::Container) {
                 hit.push(*id);
@@ -405,7 +412,7 @@ impl Launcher {
         }
     }
 
-    /// A limit was hit: this container's, or one above all of them.
+    /// Handles an OOM notification, caused by this container's limit or by an ancestor's.
     fn on_memory_alarm(&mut self, id: u64) {
         if let Some(container) = self.containers.get_mut(&id)
             && let MemoryWatch::On(alarm) = &mut container.memory_watch
@@ -423,7 +430,8 @@ impl Launcher {
         }
     }
 
-    /// The init is asked and not killed, because it still has to write the task's last output.
+    /// Asks the init to kill the container. The init itself is not killed, because it must still
+    /// write the task's last output.
     pub(super) fn destroy(&mut self, id: u64) {
         if let Some(container) = self.containers.get_mut(&id) {
             container.destroying.get_or_insert(0);
@@ -448,7 +456,7 @@ impl Launcher {
                 .any(|c| c.destroying.is_some() || c.is_starting_recovered() || c.is_unwatched())
     }
 
-    /// Orders that were not followed and groups that were not removed, once more.
+    /// Retries unfinished kills and failed cgroup removals, and runs other periodic work.
     fn retry(&mut self) {
         self.idle.trim();
         self.leftover_groups.append(&mut self.isolators.trim());
@@ -462,8 +470,8 @@ impl Launcher {
         for container in self.containers.values_mut() {
             if let Some(retries) = &mut container.destroying {
                 *retries += 1;
-                // An init that cannot be reached (stuck in an exec on a dead
-                // network file system) goes first; its orphans come to us.
+                // An unresponsive init (stuck in an exec on a dead network file system) is killed
+                // first. Its orphans become the launcher's children.
                 let signal = if *retries > DESTROY_RETRIES {
                     Signal::SIGKILL
                 } else {
@@ -480,8 +488,8 @@ impl Launcher {
         }
     }
 
-    /// Sends what the socket takes. What it does not take waits; that is at most a few messages
-    /// for each container, and the agent bounds those.
+    /// Sends as much as the socket accepts. The rest stays queued; it is at most a few messages for
+    /// each container, and the agent limits those.
     fn send(&mut self) {
         while !self.outbox.is_empty() {
             match self.socket.write(&self.outbox) {

@@ -1,18 +1,17 @@
-//! Inits that serve one container after another.
+//! A pool of reusable init processes.
 //!
-//! Forking an init, giving it namespaces and a `/proc`, and taking all that down again costs a
-//! third of a short task. An init may take the next container when its own is over and nothing
-//! is left of it: all its processes are reaped, and the init goes back to the mounts it began
-//! with and takes new ones from there, a new IPC and a new host name's namespace (but see `init::sealed`).
-//! It waits for
-//! the order on a socket of its own, for a moment, and ends when that is closed.
+//! Forking an init, giving it namespaces and a `/proc`, and tearing all that down costs a third of
+//! a short task. An init can take another container once its own has terminated and all its
+//! processes are reaped. It then returns to its base mounts and creates new mount, IPC and UTS
+//! namespaces (but see `init::sealed`). It waits briefly for the request on its own socket and
+//! exits when that is closed.
 //!
-//! Only a container of the same framework and user, isolated in the same way, may follow: a task of
-//! root can change a few properties of its init that its followers inherit (`prlimit`,
-//! `sched_setaffinity`), and could do the same to them directly.
+//! An init is reused only for a container with the same framework, user and isolation. A root task
+//! can change a few properties of its init that later tasks inherit (`prlimit`,
+//! `sched_setaffinity`), but it could do the same to such tasks directly.
 //!
-//! An init that was ever sent a signal for its container, or whose container somebody else
-//! entered, is not used again: the signal, or the program, may still be on its way.
+//! An init is not reused if it was ever signalled for its container or if another program entered
+//! its container, because the signal or the program may still be pending.
 
 use std::io::IoSlice;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
@@ -29,11 +28,11 @@ use super::super::isolators::{IsolationSpec, Shape};
 use super::super::protocol::messages::{Launch, NEXT_LEN_MAX, Next, User};
 use super::super::sys::Hardening;
 
-/// How many wait at most.
+/// The maximum number of idle inits.
 const IDLE_MAX: usize = 64;
-/// How many retries of the launcher each of them waits: about a second.
+/// How many launcher retries an idle init is kept for: about one second.
 const PATIENCE: u32 = 20;
-/// What the containers of one init have in common.
+/// The properties that all containers of one init must have in common.
 #[derive(Debug, Clone, PartialEq)]
 pub(in super::super) struct Kind {
     framework: String,
@@ -44,7 +43,7 @@ pub(in super::super) struct Kind {
 }
 
 impl Kind {
-    /// That of a container; `None` where no other may have its init.
+    /// The key of a container; `None` if its init cannot be reused.
     pub(in super::super) fn of(launch: &Launch, isolation: &IsolationSpec) -> Option<Self> {
         let terminal = launch.confinement.as_ref().and_then(|c| c.terminal);
         let own = launch.network
@@ -70,7 +69,7 @@ impl Kind {
     }
 }
 
-/// The launcher's end of the socket of an init that may serve again.
+/// The launcher's end of the socket to a reusable init.
 #[derive(Debug)]
 pub(in super::super) struct Orders {
     socket: OwnedFd,
@@ -78,10 +77,11 @@ pub(in super::super) struct Orders {
 }
 
 impl Orders {
-    /// The two ends of the socket between launcher and init; `None` where there is none to be
-    /// had: then the init serves once.
+    /// Creates the socket pair between the launcher and an init. Returns `None` on failure, and the
+    /// init is then used only once.
     pub(in super::super) fn new(kind: Kind) -> Option<(Self, OwnedFd)> {
-        // Whole messages: an order comes with its descriptors or not at all.
+        // Preserve message boundaries, so that a request arrives with its descriptors or not at
+        // all.
         let flags = SockFlag::SOCK_CLOEXEC;
         let (socket, theirs) =
             socketpair(AddressFamily::Unix, SockType::SeqPacket, None, flags).ok()?;
@@ -89,10 +89,10 @@ impl Orders {
     }
 }
 
-/// Inits that wait for a container.
+/// The inits that wait for a container.
 #[derive(Debug, Default)]
 pub(in super::super) struct Idle {
-    /// The one that waits for the shortest time last, each with how often it was looked at.
+    /// The idle inits, newest last, each with the number of retries that it has waited.
     waiting: Vec<(Pid, Orders, u32)>,
 }
 
@@ -111,8 +111,7 @@ impl Idle {
         self.waiting.iter().map(|(pid, ..)| pid.as_raw())
     }
 
-    /// An init has nothing to do any more; the one that has waited longest goes where there are
-    /// enough.
+    /// Adds an idle init. If the pool is full, the oldest one is dropped.
     pub(in super::super) fn add(&mut self, init: Pid, orders: Orders) {
         if self.waiting.len() >= IDLE_MAX {
             self.waiting.remove(0);
@@ -120,8 +119,8 @@ impl Idle {
         self.waiting.push((init, orders, 0));
     }
 
-    /// Hands a container to one of them, with the descriptors that [`Next`] names. The launcher's
-    /// lock is held until the container is entered in the journal.
+    /// Hands a container to an idle init, with the descriptors that [`Next`] lists. The launcher's
+    /// lock is held until the container is recorded in the journal.
     pub(in super::super) fn give(
         &mut self,
         kind: &Kind,
@@ -140,7 +139,7 @@ impl Idle {
             let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
             match sendmsg::<()>(orders.socket.as_raw_fd(), &parts, &control, flags, None) {
                 Ok(_) => return Some((pid, orders)),
-                // It was killed; its end is reaped as any other's.
+                // The init was killed. It is reaped like any other child.
                 Err(Errno::EPIPE | Errno::ECONNRESET) => {}
                 Err(_) => {
                     self.waiting.push((pid, orders, n_looks));
@@ -151,7 +150,7 @@ impl Idle {
         None
     }
 
-    /// Lets those go that have waited long enough.
+    /// Drops the inits that have been idle too long, which makes them exit.
     pub(in super::super) fn trim(&mut self) {
         self.waiting.retain_mut(|(_, _, n_looks)| {
             *n_looks += 1;
@@ -159,12 +158,12 @@ impl Idle {
         });
     }
 
-    /// An init has ended.
+    /// Removes an init that has exited.
     pub(super) fn forget(&mut self, pid: i32) {
         self.waiting.retain(|(idle, ..)| idle.as_raw() != pid);
     }
 
-    /// Lets all go.
+    /// Drops all idle inits, which makes them exit.
     pub(in super::super) fn clear(&mut self) {
         self.waiting.clear();
     }

@@ -1,8 +1,8 @@
-//! Containers of an earlier launcher: found in the journal, watched by descriptor, ended when
-//! nobody wants them any more.
+//! Recovers the containers of an earlier launcher: finds them in the journal, monitors them by
+//! pidfd, and kills those that the agent no longer wants.
 //!
-//! They are not children of this launcher. That one of them has ended shows on its descriptor,
-//! and how it ended in the journal; what it used is known if its init lived to write it.
+//! They are not children of this launcher. The pidfd shows that one has exited, and the journal
+//! shows how. Its resource usage is known if its init lived long enough to write it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, TryLockError};
@@ -27,12 +27,13 @@ use super::error::JournalTakeoverError;
 use super::{Launcher, NAME, TOKEN_RECOVERED};
 
 const LOCK: &str = "launcher.lock";
-/// An earlier launcher ends with its agent, within milliseconds. One that has not after this
-/// many looks at the lock is killed.
+/// The number of lock attempts after which an earlier launcher is killed. Normally it exits within
+/// milliseconds of its agent.
 const PATIENCE: u32 = 2500;
 const LOOK_AGAIN: Duration = Duration::from_millis(2);
 
-/// The journal's folder, held by this launcher alone, and what earlier ones left in it.
+/// The journal directory, locked by this launcher, and the records that earlier launchers left in
+/// it.
 #[derive(Debug)]
 pub(super) struct TakenOver {
     pub(in super::super) lock: File,
@@ -41,10 +42,10 @@ pub(super) struct TakenOver {
 }
 
 impl TakenOver {
-    /// Waits until no earlier launcher can begin anything any more, and reads what it began.
+    /// Waits until no earlier launcher can start containers, and reads the journal.
     ///
     /// # Errors
-    /// Why not, as a clause.
+    /// The cause, as a clause.
     pub(in super::super) fn of(folder: &Path) -> Result<Self, JournalTakeoverError> {
         let failed = |error| JournalTakeoverError::Unusable {
             path: folder.to_owned(),
@@ -66,14 +67,14 @@ impl TakenOver {
         self.past.n_damaged
     }
 
-    /// What of the past is left when the journal and the lock go to the launcher.
+    /// Splits this into the lock, the journal and the earlier launchers' records.
     pub(super) fn into_parts(self) -> (File, Journal, Past) {
         (self.lock, self.journal, self.past)
     }
 }
 
-/// Takes the lock that only one launcher of a work folder holds. It is let go when that process
-/// has ended, and with it every fork that had not yet come so far as to enter the journal.
+/// Takes the lock that only one launcher of a work directory holds. It is released when that
+/// launcher has exited, along with every fork that has not yet recorded itself in the journal.
 fn take_lock(folder: &Path) -> Result<File, JournalTakeoverError> {
     let path = folder.join(LOCK);
     let failed = |error| JournalTakeoverError::Lock {
@@ -114,8 +115,8 @@ fn take_lock(folder: &Path) -> Result<File, JournalTakeoverError> {
     Err(JournalTakeoverError::StillLocked { path })
 }
 
-/// Whether the process of this number is a launcher; the one that wrote the number may have ended
-/// long ago.
+/// Whether the process with this PID is a launcher. The one that wrote the PID may have exited long
+/// ago.
 fn is_launcher(pid: i32) -> bool {
     let name = std::fs::read_to_string(format!("/proc/{pid}/comm"));
     pid > 1 && name.is_ok_and(|name| name.trim_end() == NAME)
@@ -138,19 +139,22 @@ pub(in super::super) fn names(set_up: &SetUp) -> BTreeSet<String> {
 }
 
 impl Trace {
-    /// A handle on the container's first process, if that lives.
+    /// A pidfd for the container's init, if that is alive.
     fn alive(&self) -> Option<OwnedFd> {
-        // When its end is told nothing of it is left, and its init may serve another container.
+        // Once its exit is recorded, nothing of the container is left, and its init may serve
+        // another one.
         let over = self.ended.is_some() || self.failed.is_some();
         let born = self.born.filter(|_| self.of_this_boot && !over)?;
         let process = sys::pidfd_open(born.pid).ok()?;
-        // Asked only now: the descriptor holds whatever process has the number at this moment.
+        // Check this after opening the pidfd, which refers to whichever process has the PID at that
+        // moment.
         sys::began_by(born.pid, born.since_boot).then_some(process)
     }
 }
 
 impl Launcher {
-    /// Takes up the containers that the agent wants and ends all others; how many of those live.
+    /// Recovers the containers that the agent wants and kills all others. Returns how many of the
+    /// others were alive.
     pub(super) fn recover_all(&mut self, wanted: &[Recover], mut past: Past) -> u64 {
         for recover in wanted {
             let uuid = uuid::Uuid::try_parse(&recover.name).map(|id| id.as_u128());
@@ -158,7 +162,7 @@ impl Launcher {
             self.recover(recover, trace, past.n_damaged > 0);
         }
         let mut n_unknown = 0;
-        // Above every number that an agent gives.
+        // Above every number that an agent assigns.
         let mut id = u64::MAX / 4;
         for (uuid, trace) in std::mem::take(&mut past.containers) {
             if let Some(process) = trace.alive() {
@@ -185,7 +189,7 @@ impl Launcher {
         } = recover;
         let uuid = uuid::Uuid::try_parse(name).map_or(0, |id| id.as_u128());
         let Some(trace) = trace else {
-            // Where records are missing, or something runs all the same, it may have begun.
+            // The container may have started if records are damaged or its cgroups have processes.
             let group = self.isolators.adopt(name);
             let populated = group.as_ref().is_some_and(|group| group.is_populated());
             if let Some(group) = group {
@@ -273,12 +277,12 @@ impl Launcher {
             self.tell(news::Kind::Started(Started { id, pid }));
         }
         if watched.is_err() {
-            // Out of descriptors: it cannot be told when this one ends, so it must end now.
+            // Out of descriptors: the container's exit could not be detected, so kill it now.
             self.destroy(id);
         }
     }
 
-    /// The first process of a recovered container has ended.
+    /// Handles the exit of a recovered container's init.
     pub(super) fn on_recovered_ended(&mut self, id: u64) {
         self.look_again(id);
         if let Some(container) = self.containers.remove(&id) {
@@ -286,7 +290,8 @@ impl Launcher {
         }
     }
 
-    /// Recovered containers that had not begun their programs yet say so in the journal alone.
+    /// Polls the journal for recovered containers that had not started their programs yet. They
+    /// report the start only there.
     pub(super) fn look_for_starts(&mut self) {
         let waiting: Vec<u64> = self
             .containers
@@ -316,7 +321,7 @@ impl Launcher {
         }
     }
 
-    /// Nobody asks for it any more: it ends silently.
+    /// Marks a container as unknown to the agent, so that its exit is not reported.
     fn disown(&mut self, id: u64) {
         if let Some(container) = self.containers.get_mut(&id) {
             container.disowned = true;
@@ -324,5 +329,5 @@ impl Launcher {
     }
 }
 
-/// Containers by the file of the journal that holds them.
+/// The journal file of each container, by container number.
 pub(super) type Unreleased = BTreeMap<u64, u64>;

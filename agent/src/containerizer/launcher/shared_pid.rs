@@ -1,11 +1,11 @@
-//! Process namespaces that several containers share: tasks of a group that ask for their
-//! executor's (Mesos' `share_pid_namespace`).
+//! PID namespaces that several containers share: tasks of a group that request their executor's
+//! (Mesos' `share_pid_namespace`).
 //!
-//! Such a namespace has a first process of its own, a fork of the launcher that does nothing but
-//! reap: with the first process of a namespace all others in it die, and none of the tasks may
-//! take the others along. It ends when nobody holds the pipe that it reads any more: the launcher
-//! holds it as long as it knows a container in it, and so does the init of each. So it lives on
-//! without a launcher, and nobody has to write down that it is there.
+//! Such a namespace has a dedicated first process, a fork of the launcher that only reaps. All
+//! processes in a namespace die with its first one, and no task's exit may kill the others. The
+//! process exits when the pipe that it reads has no writers left. The launcher holds the pipe while
+//! it knows a container in the namespace, and so does each container's init. So the namespace
+//! survives the launcher and need not be persisted.
 
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
@@ -25,7 +25,7 @@ use super::Launcher;
 use super::error::ContainerSpawnError;
 use super::exec::{foreign_namespaces, is_alive};
 
-/// Shared process namespaces, by the uuid of the executor's run.
+/// The shared PID namespaces, by the uuid of the executor's run.
 #[derive(Debug, Default)]
 pub(in super::super) struct SharedPids(BTreeMap<u128, SharedPid>);
 
@@ -34,14 +34,14 @@ pub(in super::super) struct SharedPids(BTreeMap<u128, SharedPid>);
 pub(super) struct SharedPid {
     /// A process in it.
     process: OwnedFd,
-    /// Its first process, where that is our child.
+    /// Its first process, if that is a child of this launcher.
     first: Option<Pid>,
-    /// What keeps that alive.
+    /// The write end of the pipe that keeps the first process alive.
     hold: OwnedFd,
 }
 
 impl SharedPids {
-    /// First processes that are our children, by number.
+    /// The PIDs of the first processes that are children of this launcher.
     pub(in super::super) fn pids(&self) -> impl Iterator<Item = i32> {
         let first = self.0.values().filter_map(|shared_pid| shared_pid.first);
         first.map(Pid::as_raw)
@@ -49,11 +49,11 @@ impl SharedPids {
 }
 
 impl Launcher {
-    /// The namespace of the executor's run `name`, made when there is none: a process in it, and
-    /// what keeps it alive.
+    /// The namespace of the executor run `name`, created if necessary. Returns a pidfd for a
+    /// process in it and the pipe that keeps it alive.
     ///
     /// # Errors
-    /// A sentence.
+    /// A message with the cause.
     pub(in super::super) fn shared_pid(
         &mut self,
         name: u128,
@@ -87,7 +87,8 @@ impl Launcher {
             .filter(|c| c.shared_pid == Some(name));
         members.into_iter().find_map(|member| {
             let process = member.handle().ok()?;
-            // Others in the same executor may see the machine's processes, in plain mode.
+            // Without PID isolation, other containers of the same executor are in the host's
+            // namespace.
             let own = foreign_namespaces(member.init).ok()?;
             if !own.contains(CloneFlags::CLONE_NEWPID) {
                 return None;
@@ -97,7 +98,7 @@ impl Launcher {
                 .custom_flags(OFlag::O_CLOEXEC.bits())
                 .open(format!("/proc/{}/fd/{SHARED_PID_FD}", member.init))
                 .ok()?;
-            // Its number was its own all along.
+            // If the process is still alive, its PID was not reused meanwhile.
             is_alive(&process).then(|| SharedPid {
                 process,
                 first: None,
@@ -106,7 +107,8 @@ impl Launcher {
         })
     }
 
-    /// A container is over: the namespace that it was in ends with the last one.
+    /// Called when a container has terminated. The shared namespace is released with its last
+    /// container.
     pub(super) fn leave_shared_pid(&mut self, name: u128) {
         if !self.containers.values().any(|c| c.shared_pid == Some(name)) {
             self.shared_pids.0.remove(&name);
@@ -114,7 +116,7 @@ impl Launcher {
     }
 }
 
-/// Begins a namespace.
+/// Creates a namespace.
 fn begin() -> Result<SharedPid, Errno> {
     let (theirs, ours) = pipe2(OFlag::O_CLOEXEC)?;
     match sys::fork_into(CloneFlags::CLONE_NEWPID)? {

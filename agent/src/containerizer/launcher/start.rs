@@ -1,4 +1,4 @@
-//! Beginning a container: its isolation, its groups, and an init that is new or was there.
+//! Starts a container: its isolation, its cgroups, and a new or reused init.
 
 use std::os::fd::{AsRawFd, OwnedFd};
 
@@ -21,7 +21,7 @@ use super::exec::fork_beside;
 use super::pool::{Kind, Orders};
 
 impl Launcher {
-    /// Gives one container an init.
+    /// Starts one container under an init.
     pub(in super::super) fn launch(&mut self, launch: Launch) -> Result<(), ContainerSpawnError> {
         let id = launch.id;
         let uuid = uuid::Uuid::try_parse(&launch.name)
@@ -42,7 +42,7 @@ impl Launcher {
             }
             None => None,
         };
-        // Before anything can fail: it belongs to this order alone.
+        // Take the descriptor before anything can fail, because it belongs to this request only.
         let network = match launch.network {
             true => Some(
                 self.sessions
@@ -58,7 +58,7 @@ impl Launcher {
         let shared = shared.ok_or(ContainerSpawnError::NotReceived {
             what: "the container's shared volumes",
         })?;
-        // Who is beside another shares its processes only as long as that is.
+        // A nested container is in its parent's PID namespace only as long as the parent lives.
         let shared_pid = match beside {
             Some(_) => None,
             None => launch.pod.as_deref().map(run_uuid).transpose()?,
@@ -168,8 +168,8 @@ impl Launcher {
         let (shared_process, shared_pid) = shared_pid.unzip();
         let startup = startup(launch)?;
         let follows = kind.as_ref().filter(|kind| self.idle.has(kind));
-        // The files of groups are not where they were, under an image. They may be read-only for an
-        // init that has served before, and for the second attempt at startup steps.
+        // Open the cgroup files in advance: under an image they are not at the same paths. They may
+        // also be read-only for a reused init, and for the second attempt at startup steps.
         let opens = launch.root.is_some() || follows.is_some() || startup.is_some();
         let entrances = match group {
             Some(group) if opens => group.open_entrances()?,
@@ -219,7 +219,7 @@ impl Launcher {
             hostname: launch.hostname.clone(),
             stop_signal: match launch.wrapper() {
                 [] => (launch.stop_signal > 0).then_some(launch.stop_signal),
-                // The wrapper alone gets it, and decides when its command stops.
+                // Only the wrapper gets the signal, and it decides when its command stops.
                 _ => Some(libc::SIGTERM),
             },
             pid_namespace,
@@ -243,7 +243,7 @@ impl Launcher {
     }
 }
 
-/// An executor's run by its name.
+/// Parses the name of an executor run as a uuid.
 fn run_uuid(name: &str) -> Result<u128, ContainerSpawnError> {
     uuid::Uuid::try_parse(name)
         .map(|id| id.as_u128())
@@ -258,6 +258,6 @@ pub(super) struct Begun {
     pub(in super::super) init: Pid,
     pub(in super::super) orders: Option<Orders>,
     pub(in super::super) group: Option<Group>,
-    /// The uuid of the container that it is in.
+    /// The uuid of its parent container, if it is nested.
     pub(in super::super) beside: Option<u128>,
 }

@@ -1,4 +1,4 @@
-//! What the launcher is told of a container's GPUs and other devices.
+//! The launcher's description of a container's GPUs and other devices.
 
 use prost::Message;
 

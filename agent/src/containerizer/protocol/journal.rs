@@ -1,13 +1,13 @@
-//! The journal of containers: which process was the first of which, and how each ended.
+//! The container journal: the init process of each container, and how each container exited.
 //!
-//! Inits write it themselves, a record at a time to a descriptor that they inherit, so that a
-//! true exit status is there for the next agent although neither agent nor launcher lived to see
-//! it. A record costs one append into the page cache. It has to outlast processes, not power:
-//! what ran does not outlast that either.
+//! Inits write it themselves, one record at a time, to an inherited descriptor. So the next agent
+//! finds the true exit status even if neither the agent nor the launcher was alive at the exit. A
+//! record costs one append to the page cache. It must survive process exits but not power loss,
+//! which the containers do not survive either.
 //!
-//! The journal is many small files, `N.journal`, each with room reserved for its records, so that
-//! a full disk takes no exit status. A file goes when the agent has written down the end of every
-//! container in it.
+//! The journal consists of many small files, `N.journal`. Each has space reserved for its records,
+//! so that a full disk loses no exit status. A file is deleted when the agent has persisted the
+//! exit of every container in it.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -22,15 +22,16 @@ use super::super::sys::Usage;
 use super::report;
 use super::report::{Born, LEN, Report};
 
-/// Where every init finds the journal.
+/// The descriptor of the journal in every init.
 pub(in super::super) const JOURNAL_FD: RawFd = 4;
-/// Containers begun in one file; each writes up to three records. Few, because one container that
-/// runs for a year keeps its file.
+/// The number of containers in one file; each writes up to three records. It is small because a
+/// container that runs for a year keeps its whole file.
 const CONTAINERS_MAX: usize = 340;
 const RESERVED: i64 = ((1 + 3 * CONTAINERS_MAX) * LEN) as i64;
 const MAGIC: &[u8; 8] = b"ALLOTJNL";
 
-/// The files of this launcher, and of earlier ones while containers in them go on.
+/// The journal files of this launcher, and those of earlier launchers that still have unreleased
+/// containers.
 #[derive(Debug)]
 pub(in super::super) struct Journal {
     folder: PathBuf,
@@ -41,12 +42,12 @@ pub(in super::super) struct Journal {
     open: BTreeMap<u64, usize>,
 }
 
-/// What the journal tells of one container.
+/// The journal's records of one container.
 #[derive(Debug, Clone, Default)]
 pub(in super::super) struct Trace {
-    /// In which file.
+    /// The number of the file that holds them.
     pub(in super::super) file: u64,
-    /// Its machine was not started anew since.
+    /// Whether they were written since the machine's last boot.
     pub(in super::super) of_this_boot: bool,
     pub(in super::super) born: Option<Born>,
     pub(in super::super) started: bool,
@@ -54,7 +55,7 @@ pub(in super::super) struct Trace {
     pub(in super::super) ended: Option<(i32, Usage)>,
 }
 
-/// What the files of earlier launchers tell.
+/// The contents of earlier launchers' journal files.
 #[derive(Debug, Default)]
 pub(in super::super) struct Past {
     pub(in super::super) containers: BTreeMap<u128, Trace>,
@@ -64,7 +65,7 @@ pub(in super::super) struct Past {
 }
 
 impl Journal {
-    /// Begins a file behind those of the `past` and hands it to the inits forked from now on.
+    /// Starts a new file after those in `past`. Inits forked from now on inherit it.
     pub(in super::super) fn begin(folder: &Path, boot_id: u128, past: &Past) -> io::Result<Self> {
         let mut journal = Self {
             folder: folder.to_owned(),
@@ -94,14 +95,14 @@ impl Journal {
             .append(true)
             .open(path(&self.folder, self.number))?;
         file.write_all(&header)?;
-        // Where a file system cannot reserve room, a full disk may take an exit status.
+        // If the file system cannot reserve space, a full disk may lose an exit status.
         let _ = fallocate(&file, FallocateFlags::FALLOC_FL_KEEP_SIZE, 0, RESERVED);
         sys::park_fd(file.into(), JOURNAL_FD)?;
         self.n_begun = 0;
         Ok(())
     }
 
-    /// A container is about to begin; the file in which it will be found.
+    /// Reserves a slot for a container that is about to start. Returns the number of its file.
     pub(in super::super) fn enter(&mut self) -> io::Result<u64> {
         if self.n_begun >= CONTAINERS_MAX {
             let full = self.number;
@@ -119,12 +120,13 @@ impl Journal {
         Ok(self.number)
     }
 
-    /// A container of an earlier launcher lies in this file.
+    /// Counts one more unreleased container in this file.
     pub(in super::super) fn hold(&mut self, file: u64) {
         *self.open.entry(file).or_default() += 1;
     }
 
-    /// How a container in this file ended is written down elsewhere, or it never began.
+    /// Releases a container of this file, because its exit is persisted elsewhere or it never
+    /// started.
     pub(in super::super) fn leave(&mut self, file: u64) {
         let Some(n) = self.open.get_mut(&file) else {
             return;
@@ -138,7 +140,7 @@ impl Journal {
         }
     }
 
-    /// Removes files of the past that nobody is in.
+    /// Removes earlier launchers' files that have no unreleased containers.
     pub(in super::super) fn tidy(&self, past: &Past) {
         for number in &past.numbers {
             if !self.open.contains_key(number) {
@@ -147,7 +149,7 @@ impl Journal {
         }
     }
 
-    /// What a file tells of one container by now.
+    /// Reads a container's current records from one file.
     pub(in super::super) fn trace(&self, file: u64, container: u128) -> Option<Trace> {
         let mut past = Past::default();
         read_file(&self.folder, file, self.boot_id, &mut past).ok()?;
@@ -155,7 +157,7 @@ impl Journal {
     }
 }
 
-/// Reads every file of the folder.
+/// Reads every journal file in the directory.
 pub(in super::super) fn read(folder: &Path, boot_id: u128) -> io::Result<Past> {
     let mut past = Past::default();
     for entry in fs::read_dir(folder)? {
@@ -176,7 +178,8 @@ pub(in super::super) fn read(folder: &Path, boot_id: u128) -> io::Result<Past> {
 fn read_file(folder: &Path, number: u64, boot_id: u128, past: &mut Past) -> io::Result<()> {
     let bytes = fs::read(path(folder, number))?;
     if bytes.is_empty() {
-        // Its launcher found no room for the first byte, or no time: nothing ever was in it.
+        // The launcher ran out of space or exited before the first write, so the file never had
+        // records.
         return Ok(());
     }
     let (slots, rest) = bytes.as_chunks::<LEN>();

@@ -1,5 +1,5 @@
-//! What agent and launcher say to each other over their socket: prost messages, each after its
-//! length as four bytes, little end first.
+//! The messages between agent and launcher: prost messages on a socket, each prefixed with its
+//! length as four little-endian bytes.
 
 use prost::Message;
 
@@ -9,16 +9,18 @@ use crate::core::Confinement;
 use crate::core::docker::{Sysctl, Tmpfs};
 use crate::core::image::SANDBOX;
 
-/// The largest message either side accepts, in bytes: that of the whole wire.
+/// The largest message that either side accepts, in bytes: the same limit as in the rest of the
+/// protocol.
 const LEN_MAX: usize = allotment_proto::MESSAGE_LEN_MAX;
 
-/// A larger order gets an init of its own: its memory goes with it.
+/// The largest request for a reused init. A larger one gets a new init, whose memory is freed when
+/// it exits.
 pub(in super::super) const NEXT_LEN_MAX: usize = 16 * 1024;
 
-/// Why nothing more can be started in a container.
+/// The error for a container in which nothing more can be started.
 pub(in super::super) const ENDING: &str = "the task has exited or is exiting";
 
-/// From the agent.
+/// A request from the agent to the launcher.
 #[derive(Clone, PartialEq, Message)]
 pub(in super::super) struct Order {
     #[prost(oneof = "order::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 20")]
@@ -26,78 +28,78 @@ pub(in super::super) struct Order {
 }
 
 pub(in super::super) mod order {
-    /// One order.
+    /// The kinds of request.
     #[derive(Clone, PartialEq, prost::Oneof)]
     pub(crate) enum Kind {
-        /// First of all, once; answered by `Ready`.
+        /// Sent once, before all others; answered by `Ready`.
         #[prost(message, tag = "1")]
         SetUp(super::SetUp),
         /// Answered by `Started` or `Failed`, and after `Started` by `Ended`.
         #[prost(message, tag = "2")]
         Launch(super::Launch),
-        /// SIGTERM to everything in this container.
+        /// Send SIGTERM to all processes in this container.
         #[prost(uint64, tag = "3")]
         Terminate(u64),
-        /// SIGKILL to everything in this container.
+        /// Send SIGKILL to all processes in this container.
         #[prost(uint64, tag = "4")]
         Destroy(u64),
-        /// How this container ended is written down.
+        /// The agent has persisted this container's exit.
         #[prost(uint64, tag = "5")]
         Release(u64),
-        /// Answered by `Entered` or `Refused`, and after `Entered` by `Left`. Three descriptors
-        /// come with its bytes: the program's stdin, stdout and stderr.
+        /// Answered by `Entered` or `Refused`, and after `Entered` by `Left`. Three descriptors are
+        /// attached: the program's stdin, stdout and stderr.
         #[prost(message, tag = "6")]
         Enter(super::Enter),
-        /// SIGKILL to everything in this session.
+        /// Send SIGKILL to all processes in this session.
         #[prost(uint64, tag = "7")]
         CloseSession(u64),
-        /// Answered through the descriptor that comes with its bytes, a socket: by a byte with the
-        /// terminal of this container's task, or by a sentence.
+        /// Answered through the attached socket, with either one byte and the terminal of this
+        /// container's task, or an error message.
         #[prost(uint64, tag = "8")]
         Attach(u64),
         /// Answered like `Attach`, with a new terminal in this container's `/dev/pts`.
         #[prost(uint64, tag = "9")]
         OpenTerminal(u64),
-        /// A container is to hold another amount from now on.
+        /// Change a container's resource limits.
         #[prost(message, tag = "20")]
         Resize(super::Resize),
     }
 }
 
-/// How containers are to be made.
+/// The launcher's configuration.
 #[derive(Clone, PartialEq, Message)]
 pub(in super::super) struct SetUp {
-    /// The agent's own part of the path of its cgroups.
+    /// The agent's component of its cgroup paths.
     #[prost(string, tag = "1")]
     pub(in super::super) agent: String,
-    /// Names of the isolators that are wanted.
+    /// The names of the isolators to enable.
     #[prost(string, repeated, tag = "4")]
     pub(in super::super) isolators: Vec<String>,
-    /// Every task's request of cpus is its ceiling.
+    /// Whether every task's CPU request is also its hard limit.
     #[prost(bool, tag = "5")]
     pub(in super::super) cfs_quota: bool,
-    /// Folders below which tasks may mount host paths.
+    /// The host directories below which tasks may mount paths.
     #[prost(string, repeated, tag = "7")]
     pub(in super::super) host_path_volumes: Vec<String>,
     /// Capabilities that tasks may gain, one bit each.
     #[prost(uint64, tag = "8")]
     pub(in super::super) bounding_capabilities: u64,
-    /// Those that a task of root starts with.
+    /// The initial capabilities of a root task.
     #[prost(uint64, tag = "9")]
     pub(in super::super) effective_capabilities: u64,
-    /// Every container has a `/tmp` of its own.
+    /// Whether every container has a private `/tmp`.
     #[prost(bool, tag = "13")]
     pub(in super::super) own_tmp: bool,
     /// Set-user-id programs and file capabilities work in images.
     #[prost(bool, tag = "14")]
     pub(in super::super) allow_privilege_escalation: bool,
-    /// The folder of the journal.
+    /// The journal's directory.
     #[prost(bytes = "vec", tag = "10")]
     pub(in super::super) journal: Vec<u8>,
-    /// Containers go on when the agent is gone; otherwise they end with it.
+    /// Whether containers survive the agent. Otherwise they are killed when it exits.
     #[prost(bool, tag = "11")]
     pub(in super::super) outlive: bool,
-    /// Containers that an earlier launcher may have begun. Any other one is ended.
+    /// The containers that an earlier launcher may have started. All others are killed.
     #[prost(message, repeated, tag = "12")]
     pub(in super::super) recover: Vec<Recover>,
 }
@@ -113,12 +115,12 @@ pub(in super::super) struct Recover {
     /// The run of the default executor that it belongs to.
     #[prost(string, optional, tag = "3")]
     pub(in super::super) parent: Option<String>,
-    /// The container that it is in.
+    /// The name of its parent container, if it is nested.
     #[prost(string, optional, tag = "4")]
     pub(in super::super) beside: Option<String>,
 }
 
-/// One container.
+/// A request to launch one container.
 #[derive(Clone, PartialEq, Message)]
 pub(in super::super) struct Launch {
     /// The agent's number for it; never used twice in one run.
@@ -127,7 +129,7 @@ pub(in super::super) struct Launch {
     /// Its name, a uuid, for cgroups and the journal.
     #[prost(string, tag = "2")]
     pub(in super::super) name: String,
-    /// The program; without a slash it is looked for along `PATH` of `env`.
+    /// The program. A name without a slash is searched for in the `PATH` of `env`.
     #[prost(string, tag = "3")]
     pub(in super::super) program: String,
     #[prost(string, repeated, tag = "4")]
@@ -146,26 +148,26 @@ pub(in super::super) struct Launch {
     pub(in super::super) memory_bytes: u64,
     #[prost(uint64, tag = "10")]
     pub(in super::super) pids_max: u64,
-    /// What it asks for beyond all this.
+    /// Its further isolation requests.
     #[prost(message, optional, boxed, tag = "11")]
     pub(in super::super) confinement: Option<Box<Confinement>>,
-    /// The executor's run whose process namespace it shares. Absent: it has one of its own.
+    /// The executor run whose PID namespace it shares. Absent: it has its own.
     #[prost(string, optional, tag = "12")]
     pub(in super::super) pod: Option<String>,
-    /// Whose it is.
+    /// The framework that owns it.
     #[prost(string, tag = "13")]
     pub(in super::super) framework: String,
-    /// The number of the container that it is to run in, isolated as that is. With the bytes of
-    /// its order comes its sandbox, open, for its stdout and stderr to be made in.
+    /// The number of the parent container, whose isolation it shares. A descriptor of its sandbox
+    /// is attached to the request, for creating stdout and stderr.
     #[prost(uint64, optional, tag = "14")]
     pub(in super::super) beside: Option<u64>,
     /// Absent: its output is not rotated.
     #[prost(message, optional, tag = "20")]
     pub(in super::super) logs: Option<Logs>,
-    /// Its root file system; absent: the machine's.
+    /// Its root file system; absent: the host's.
     #[prost(message, optional, boxed, tag = "21")]
     pub(in super::super) root: Option<Box<Root>>,
-    /// It has a network of its own, whose namespace comes with the bytes of its order.
+    /// Whether it has its own network. The namespace's descriptor is attached to the request.
     #[prost(bool, tag = "22")]
     pub(in super::super) network: bool,
     /// How many descriptors of its group's shared volumes come after that namespace.
@@ -173,16 +175,17 @@ pub(in super::super) struct Launch {
     pub(in super::super) n_shared: u64,
     #[prost(string, optional, tag = "23")]
     pub(in super::super) hostname: Option<String>,
-    /// Where its program starts; absent: in its sandbox.
+    /// Its program's working directory; absent: its sandbox.
     #[prost(string, optional, tag = "24")]
     pub(in super::super) working_dir: Option<String>,
-    /// What its program alone gets to end kindly; 0: all that runs there gets SIGTERM.
+    /// The signal for a graceful stop, sent to the main process only; 0: every process gets
+    /// SIGTERM.
     #[prost(int32, tag = "25")]
     pub(in super::super) stop_signal: i32,
-    /// It has more of its own than the machine's, and the agent is not root.
+    /// Set if the agent is not root and the container needs its own image, network or host name.
     #[prost(message, optional, boxed, tag = "26")]
     pub(in super::super) rootless: Option<Box<Rootless>>,
-    /// It has an image, and its host user is not root.
+    /// Set if it has an image and its host user is not root.
     #[prost(message, optional, boxed, tag = "27")]
     pub(in super::super) id_map: Option<Box<IdMap>>,
     /// A directory whose `passwd` and `group` replace those in `/etc`, for a dynamic account.
@@ -194,7 +197,7 @@ pub(in super::super) struct Launch {
 }
 
 impl Launch {
-    /// Whether it has an image, or is a further program in a container that has one.
+    /// Whether it has an image, or is an additional program in a container that has one.
     pub(in super::super) fn is_in_image(&self) -> bool {
         self.root.is_some() || self.directory.starts_with(SANDBOX.as_bytes())
     }
@@ -226,21 +229,21 @@ impl Launch {
     }
 }
 
-/// What a container has in a user namespace.
+/// The user namespace settings of a rootless container.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(in super::super) struct Rootless {
-    /// Whom its programs see themselves as; in truth they are the agent's user.
+    /// The user that its programs see. On the host they run as the agent's user.
     #[prost(uint32, tag = "1")]
     pub(in super::super) uid: u32,
     #[prost(uint32, tag = "2")]
     pub(in super::super) gid: u32,
-    /// A network that leads nowhere.
+    /// Whether it has its own, initially unconnected network namespace.
     #[prost(bool, tag = "3")]
     pub(in super::super) network: bool,
-    /// Ports of the machine that lead into it.
+    /// The host ports that are forwarded into that network.
     #[prost(message, repeated, tag = "4")]
     pub(in super::super) ports: Vec<Port>,
-    /// The program that gives that network a way out; absent: it has none.
+    /// The program that gives that network outbound connectivity; absent: it has none.
     #[prost(string, optional, tag = "5")]
     pub(in super::super) way_out: Option<String>,
 }
@@ -254,7 +257,7 @@ pub(in super::super) struct Port {
     pub(in super::super) container: u32,
     #[prost(bool, tag = "3")]
     pub(in super::super) udp: bool,
-    /// The only address of the machine that has the port.
+    /// The only host address on which the port is published.
     #[prost(string, optional, tag = "4")]
     pub(in super::super) host_ip: Option<String>,
 }
@@ -262,16 +265,17 @@ pub(in super::super) struct Port {
 /// The root file system of a container with an image.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(in super::super) struct Root {
-    /// The folder of layers.
+    /// The directory that holds the layers.
     #[prost(bytes = "vec", tag = "1")]
     pub(in super::super) layers_dir: Vec<u8>,
-    /// Names there, the topmost first.
+    /// The layers' names in that directory, topmost first.
     #[prost(string, repeated, tag = "2")]
     pub(in super::super) layers: Vec<String>,
-    /// The container's own folder, as seen from there: what it changes, and files for `/etc`.
+    /// The container's own directory, relative to `layers_dir`. It holds the writable layer and the
+    /// files for `/etc`.
     #[prost(string, tag = "3")]
     pub(in super::super) folder: String,
-    /// Volumes and the sandbox alone can be changed.
+    /// Whether only volumes and the sandbox are writable.
     #[prost(bool, tag = "4")]
     pub(in super::super) read_only: bool,
     #[prost(message, repeated, tag = "5")]
@@ -292,19 +296,20 @@ pub(in super::super) struct Root {
     pub(in super::super) has_accounts: bool,
 }
 
-/// The next container of an init. With its bytes come the journal, the launcher's lock, the files
-/// through which its task moves into its groups and, for a container with
-/// a `/tmp` of its own, that and its sandbox.
+/// The next container for a reused init.
+///
+/// Attached descriptors: the journal, the launcher's lock, the files through which its task joins
+/// its cgroups and, for a container with a private `/tmp`, that directory and its sandbox.
 #[derive(Clone, PartialEq, Message)]
 pub(in super::super) struct Next {
     #[prost(message, required, tag = "1")]
     pub(in super::super) launch: Launch,
-    /// How many files of groups come.
+    /// The number of attached cgroup files.
     #[prost(uint64, tag = "2")]
     pub(in super::super) n_entrances: u64,
 }
 
-/// One more program in a running container.
+/// A request to start an additional program in a running container.
 #[derive(Clone, PartialEq, Message)]
 pub(in super::super) struct Enter {
     /// The agent's number for it; never used twice in one run.
@@ -313,16 +318,16 @@ pub(in super::super) struct Enter {
     /// Its name, a uuid.
     #[prost(string, tag = "2")]
     pub(in super::super) name: String,
-    /// What the container was made for, with this program in the place of its own; `id` is the
+    /// The container's launch request, with this program in place of its own; `id` is the
     /// container's number.
     #[prost(message, required, tag = "3")]
     pub(in super::super) launch: Launch,
-    /// The descriptors are one terminal.
+    /// Whether the three descriptors are the same terminal.
     #[prost(bool, tag = "4")]
     pub(in super::super) terminal: bool,
 }
 
-/// Bounds of what a task writes to stdout and stderr; sizes in bytes, 0 for none.
+/// The limits of a task's stdout and stderr. Sizes are in bytes, 0 for no limit.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(in super::super) struct Logs {
     #[prost(uint64, tag = "1")]
@@ -338,7 +343,7 @@ pub(in super::super) struct Logs {
     pub(in super::super) are_hidden: bool,
 }
 
-/// What a running container is to hold.
+/// The new resource limits of a running container.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(in super::super) struct Resize {
     #[prost(uint64, tag = "1")]
@@ -349,7 +354,7 @@ pub(in super::super) struct Resize {
     pub(in super::super) memory_bytes: u64,
 }
 
-/// Who a task runs as.
+/// The user that a task runs as.
 #[derive(Clone, PartialEq, Message)]
 pub(in super::super) struct User {
     #[prost(uint32, tag = "1")]
@@ -360,7 +365,7 @@ pub(in super::super) struct User {
     pub(in super::super) groups: Vec<u32>,
 }
 
-/// From the launcher.
+/// An event from the launcher to the agent.
 #[derive(Clone, PartialEq, Message)]
 pub(in super::super) struct News {
     #[prost(oneof = "news::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
@@ -368,7 +373,7 @@ pub(in super::super) struct News {
 }
 
 pub(in super::super) mod news {
-    /// One piece of news.
+    /// The kinds of event.
     #[derive(Clone, PartialEq, prost::Oneof)]
     pub(crate) enum Kind {
         #[prost(message, tag = "1")]
@@ -381,10 +386,10 @@ pub(in super::super) mod news {
         Ended(super::Ended),
         #[prost(message, tag = "5")]
         Gone(super::Gone),
-        /// The program of this session runs.
+        /// The program of this session has started.
         #[prost(uint64, tag = "6")]
         Entered(u64),
-        /// It could not be started; `id` is the session.
+        /// The program of a session could not be started; `id` is the session.
         #[prost(message, tag = "7")]
         Refused(super::Failed),
         #[prost(message, tag = "8")]
@@ -392,16 +397,16 @@ pub(in super::super) mod news {
     }
 }
 
-/// What the launcher can give.
+/// The result of the launcher's setup.
 #[derive(Clone, PartialEq, Message)]
 pub(in super::super) struct Ready {
-    /// Of each isolator that was wanted.
+    /// The probe result of each requested isolator.
     #[prost(message, repeated, tag = "3")]
     pub(in super::super) isolators: Vec<Isolating>,
-    /// Why no container can be begun at all.
+    /// The reason why no container can be started at all.
     #[prost(string, optional, tag = "10")]
     pub(in super::super) refused: Option<String>,
-    /// Containers that nobody wanted any more; they are ended.
+    /// The number of running containers that the agent no longer wanted. They are killed.
     #[prost(uint64, tag = "11")]
     pub(in super::super) n_unknown: u64,
     /// Records of the journal that could not be read.
@@ -409,7 +414,7 @@ pub(in super::super) struct Ready {
     pub(in super::super) n_damaged: u64,
 }
 
-/// What came of one isolator: one of the two clauses is set.
+/// The probe result of one isolator. Exactly one of the two clauses is set.
 #[derive(Clone, PartialEq, Message)]
 pub(in super::super) struct Isolating {
     #[prost(string, tag = "1")]
@@ -417,27 +422,27 @@ pub(in super::super) struct Isolating {
     /// What it enforces.
     #[prost(string, optional, tag = "2")]
     pub(in super::super) enforces: Option<String>,
-    /// Why this machine cannot give it.
+    /// Why this machine does not support it.
     #[prost(string, optional, tag = "3")]
     pub(in super::super) missing: Option<String>,
 }
 
-/// A container of an earlier launcher of whose end nothing is known; nothing is left of it.
+/// A container of an earlier launcher that no longer exists and whose exit status is unknown.
 #[derive(Clone, PartialEq, Message)]
 pub(in super::super) struct Gone {
     #[prost(uint64, tag = "1")]
     pub(in super::super) id: u64,
-    /// It surely never began.
+    /// Whether it certainly never started.
     #[prost(bool, tag = "2")]
     pub(in super::super) never_begun: bool,
 }
 
-/// The program runs.
+/// The container's program has started.
 #[derive(Clone, PartialEq, Message)]
 pub(in super::super) struct Started {
     #[prost(uint64, tag = "1")]
     pub(in super::super) id: u64,
-    /// The container's first process, as the host numbers it.
+    /// The host PID of the container's init.
     #[prost(int32, tag = "2")]
     pub(in super::super) pid: i32,
 }
@@ -465,7 +470,7 @@ impl Failed {
     }
 }
 
-/// The program of a session ended, and what it had begun.
+/// A session's program and all its descendants have exited.
 #[derive(Clone, PartialEq, Message)]
 pub(in super::super) struct Left {
     #[prost(uint64, tag = "1")]
@@ -475,7 +480,7 @@ pub(in super::super) struct Left {
     pub(in super::super) status: i32,
 }
 
-/// The program ended; nothing is left of the container.
+/// The program has exited; nothing is left of the container.
 #[derive(Clone, PartialEq, Message)]
 pub(in super::super) struct Ended {
     #[prost(uint64, tag = "1")]
@@ -489,33 +494,33 @@ pub(in super::super) struct Ended {
     pub(in super::super) system_cpu_ns: u64,
     #[prost(uint64, tag = "5")]
     pub(in super::super) max_rss_bytes: u64,
-    /// The memory limit, in bytes, where the kernel killed for want of memory; absent: it did not.
+    /// The memory limit in bytes if there was an OOM kill; otherwise absent.
     #[prost(uint64, optional, tag = "6")]
     pub(in super::super) memory_limit_bytes: Option<u64>,
-    /// The most memory the container held, where cgroups tell.
+    /// The container's peak memory usage, if cgroups report it.
     #[prost(uint64, optional, tag = "7")]
     pub(in super::super) memory_peak_bytes: Option<u64>,
-    /// It was the machine that had too little of it: the limit was not reached.
+    /// Whether the machine ran out of memory before the container reached its limit.
     #[prost(bool, tag = "8")]
     pub(in super::super) machine_was_short: bool,
 }
 
 /// Appends one message with its length.
 pub(in super::super) fn put(message: &impl Message, out: &mut Vec<u8>) {
-    // Senders bound what they put in far below 4 GiB; the reader checks again.
+    // Senders keep messages far below 4 GiB, and the reader checks again.
     let len = u32::try_from(message.encoded_len()).unwrap_or(u32::MAX);
     out.extend_from_slice(&len.to_le_bytes());
     out.extend_from_slice(&message.encode_to_vec());
 }
 
-/// Bytes received and not yet understood.
+/// Received bytes that have not been decoded yet.
 #[derive(Debug, Default)]
 pub(in super::super) struct Inbox {
     bytes: Vec<u8>,
     read: usize,
 }
 
-/// Why bytes are no message.
+/// Why received bytes are not a valid message.
 #[derive(Debug, thiserror::Error)]
 pub(in super::super) enum WireError {
     #[error("received a message of {len} bytes; the limit is {LEN_MAX}")]
@@ -554,7 +559,7 @@ impl Inbox {
         self.bytes.drain(..self.read.min(self.bytes.len()));
         self.read = 0;
         if self.bytes.is_empty() && self.bytes.capacity() > 64 * 1024 {
-            // One huge launch must not make the launcher, and each fork of it, large for good.
+            // One huge launch must not permanently enlarge the launcher and each of its forks.
             self.bytes = Vec::new();
         }
     }

@@ -1,8 +1,9 @@
-//! What agent, launcher and inits say to each other and write down.
+//! The messages between agent, launcher and inits, and the records that they persist.
 //!
 //! - `messages`: between agent and launcher. `report`: from an init to its launcher.
 //! - `id_map`: host ids for the users of an image.
-//! - `journal`: what the next launcher must know. `plan`: from an order to what the kernel is asked.
+//! - `journal`: the state that the next launcher needs. `plan`: converts a launch request into
+//!   system call arguments.
 
 pub(super) mod device;
 pub(super) mod id_map;

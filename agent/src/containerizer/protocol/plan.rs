@@ -1,4 +1,5 @@
-//! From an order to launch to a plan for the kernel, and from its refusal to a sentence.
+//! Converts a launch request into system call arguments, and a failed system call into an error
+//! message.
 
 use std::ffi::CString;
 
@@ -21,7 +22,7 @@ pub(crate) enum TaskPlanError {
     UnmappedUser(#[from] UnmappedUserError),
 }
 
-/// Lays out everything that the start of the task needs.
+/// Prepares everything that is needed to start the task.
 pub(in super::super) fn task_plan(
     launch: &Launch,
     cgroups: Vec<Entrance>,
@@ -86,7 +87,8 @@ fn texts(what: &'static str, list: &[String]) -> Result<Vec<CString>, TaskPlanEr
         .collect()
 }
 
-/// Puts the wrapper in front of the container's main program. Further programs in it have none.
+/// Puts the wrapper in front of the container's main program. Additional programs in the container
+/// have none.
 pub(in super::super) fn wrap(
     task: TaskPlan,
     launch: &Launch,
@@ -100,7 +102,7 @@ pub(in super::super) fn wrap(
     Ok(task.wrapped(wrapper, texts("an argument", &argv)?, env))
 }
 
-/// Why a task's wrapper could not be started.
+/// The error message for a task's wrapper that could not be started.
 pub(in super::super) fn wrapper_failure(errno: Errno) -> String {
     format!(
         "cannot run the agent's own program as the task's wrapper: {}; let all users read and \
@@ -109,7 +111,7 @@ pub(in super::super) fn wrapper_failure(errno: Errno) -> String {
     )
 }
 
-/// The steps before the container's main program. Further programs in it have none.
+/// The steps before the container's main program. Additional programs in the container have none.
 pub(in super::super) fn startup(launch: &Launch) -> Result<Option<Box<Startup>>, TaskPlanError> {
     let asked = launch.confinement.as_ref();
     let startup = asked.and_then(|asked| {
@@ -140,7 +142,7 @@ fn credentials(launch: &Launch) -> Result<Option<Credentials>, TaskPlanError> {
     }))
 }
 
-/// The file of its sandbox that it reads.
+/// The sandbox file that the task reads as stdin.
 fn input(launch: &Launch) -> Result<Option<CString>, TaskPlanError> {
     let name = launch.confinement.as_ref().and_then(|c| c.stdin.as_deref());
     let name = name.map(CString::new).transpose();
@@ -151,7 +153,7 @@ fn input(launch: &Launch) -> Result<Option<CString>, TaskPlanError> {
 
 impl From<Terminal> for WindowSize {
     fn from(size: Terminal) -> Self {
-        // Larger ones were refused where the task was planned.
+        // Larger sizes were rejected when the task was planned.
         let side = |n: u32| u16::try_from(n).unwrap_or(u16::MAX);
         Self {
             rows: side(size.rows),
@@ -160,7 +162,7 @@ impl From<Terminal> for WindowSize {
     }
 }
 
-/// What a container is to run, for sentences about it.
+/// A description of a container's program, for error messages.
 #[derive(Debug, Clone)]
 pub(in super::super) struct Program {
     name: String,
@@ -177,7 +179,7 @@ impl Program {
         }
     }
 
-    /// That of an earlier launcher's container.
+    /// The placeholder for an earlier launcher's container.
     pub(in super::super) fn unknown() -> Self {
         Self {
             name: "its program".to_owned(),
@@ -187,7 +189,7 @@ impl Program {
     }
 }
 
-/// One sentence on why a task could not be started.
+/// The error message for a task that could not be started.
 pub(in super::super) fn failure_message(program: &Program, stage: i32, errno: i32) -> String {
     let Program {
         name: program,

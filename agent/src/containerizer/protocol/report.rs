@@ -1,10 +1,10 @@
-//! What a container init tells: fixed-size records, through a pipe to the launcher that forked
-//! it, and into the journal for whoever comes after.
+//! The reports of a container init: fixed-size records, sent through a pipe to the launcher that
+//! forked it and appended to the journal for later launchers.
 //!
-//! Records are shorter than `PIPE_BUF`, so the kernel never mixes those of two inits in the pipe,
-//! and each is one append to the journal. Their layout is what an agent has in common with the
-//! inits that an earlier version of it left behind: it may grow into the spare bytes, and what a
-//! version wrote every later one reads.
+//! Records are shorter than `PIPE_BUF`, so the kernel never interleaves those of two inits in the
+//! pipe, and each is one append to the journal. The layout is the interface between an agent and
+//! the inits that an earlier version left running. It may grow into the spare bytes, and every
+//! version must read the records of all earlier ones.
 
 use std::time::Duration;
 
@@ -14,33 +14,34 @@ use super::super::sys::Usage;
 pub(in super::super) const LEN: usize = 64;
 const VERSION: u8 = 1;
 
-/// One thing that happened inside a container.
+/// An event in a container.
 #[derive(Debug, Clone, Copy)]
 pub(in super::super) enum Report {
-    /// A first process is there.
+    /// The init has started.
     Born(Born),
-    /// The program of the task runs.
+    /// The task's program has started.
     Started,
-    /// It could not be started: at which [`super::super::sys::Stage`] and why.
+    /// The program could not be started: the [`super::super::sys::Stage`] that failed, and the
+    /// errno.
     Failed { stage: i32, errno: i32 },
-    /// The main process ended with this wait status and every other process is gone.
+    /// The main process exited with this wait status and every other process is gone.
     Ended { status: i32, usage: Usage },
 }
 
-/// Which process is the first one of a container.
+/// The identity of a container's init process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in super::super) struct Born {
-    /// As the host numbers it.
+    /// Its PID in the host's namespace.
     pub(in super::super) pid: i32,
-    /// By the clock that counts since boot. A process of the same number that began later is
-    /// another one.
+    /// The time since boot at which it was recorded. A process with the same PID that started later
+    /// is a different one.
     pub(in super::super) since_boot: Duration,
-    /// It is the first of its own pid namespace.
+    /// Whether it is PID 1 of its own namespace.
     pub(in super::super) pid_namespace: bool,
 }
 
 impl Report {
-    /// The record of this report about the container of this uuid.
+    /// Encodes this report for the container with this uuid.
     pub(in super::super) fn encode(&self, container: u128) -> [u8; LEN] {
         let nanos = |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         let none = Usage::default();
@@ -76,7 +77,7 @@ impl Report {
         record
     }
 
-    /// Reads a record; `None` when it is none.
+    /// Decodes a record; `None` if it is invalid.
     pub(in super::super) fn decode(record: &[u8; LEN]) -> Option<(u128, Self)> {
         if !is_sealed(record) || record.get(4) != Some(&VERSION) {
             return None;
@@ -172,7 +173,7 @@ mod tests {
         }
     }
 
-    /// What version 1 wrote, in hexadecimal. It stays as it is for as long as an agent may be
+    /// Records written by version 1, in hexadecimal. They must not change while an agent can be
     /// upgraded over tasks that version 1 started.
     #[test]
     fn the_first_version_is_read_for_ever() {

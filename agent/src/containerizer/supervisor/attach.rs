@@ -1,8 +1,8 @@
-//! The terminal that a task was started with, for people who type there.
+//! Attaching to the terminal that a task was started with.
 //!
-//! A task's init holds its side of it and writes what comes there to `stdout`. Whoever wants to
-//! type gets a copy of that side from the launcher, through a socket that goes with the order; so
-//! this works for tasks of an earlier agent, too.
+//! A task's init holds its side of the terminal and copies the output to `stdout`. To send input,
+//! the agent gets a copy of that side from the launcher, through a socket that is attached to the
+//! request. So this also works for tasks of an earlier agent.
 
 use std::io::{self, IoSliceMut};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
@@ -21,16 +21,16 @@ use super::handle::Order;
 use super::terminal::Terminal;
 use crate::core::ContainerId;
 
-/// The longest sentence of a refusal.
+/// The maximum length of the launcher's error message.
 const SENTENCE_MAX: usize = 1024;
-/// How long the launcher may take.
+/// The timeout for the launcher's reply.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 impl Sessions {
-    /// Where the task of a container reads what is typed.
+    /// The input of the terminal of a container's task.
     ///
     /// # Errors
-    /// A sentence.
+    /// A message with the cause.
     pub(crate) async fn attach(
         &self,
         container: ContainerId,
@@ -42,7 +42,7 @@ impl Sessions {
         Ok(SessionInput::Terminal(Arc::new(terminal)))
     }
 
-    /// Our side of the terminal with which the launcher answers `order`.
+    /// Sends `order` to the launcher and returns the agent's side of the terminal in its reply.
     pub(super) async fn terminal(
         &self,
         order: impl FnOnce(OwnedFd) -> Order,

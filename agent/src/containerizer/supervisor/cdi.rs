@@ -70,9 +70,9 @@ struct Entry {
 /// The GPUs of one vendor.
 #[derive(Debug)]
 pub(super) struct Gpus {
-    /// What a container with any of them needs.
+    /// The edits for a container with any of the GPUs.
     pub(super) common: Edits,
-    /// What each needs, in the order of their numbers.
+    /// The edits for each GPU, in the order of their numbers.
     pub(super) each: Vec<Edits>,
 }
 

@@ -1,4 +1,4 @@
-//! The containers of this agent between the order to start them and the record of their end.
+//! The agent's containers, from the command to start them until their exit is persisted.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use super::super::protocol::messages::{Recover, Resize};
 use super::provision::Provided;
 use crate::core::{ContainerId, Nesting};
 
-/// Containers by the number under which the launcher knows them.
+/// The containers, by the number under which the launcher knows them.
 #[derive(Debug, Default)]
 pub(in super::super) struct Live {
     n_numbers: u64,
@@ -24,30 +24,30 @@ pub(in super::super) struct LiveContainer {
     pub(in super::super) sandbox: PathBuf,
     /// The run of the default executor that it belongs to.
     run: Option<ContainerId>,
-    /// The container that it is in.
+    /// Its parent container, if it is nested.
     beside: Option<ContainerId>,
     /// Set while files are fetched.
     pub(super) fetch: Option<AbortHandle>,
-    /// The launcher was asked for it, in this run or an earlier one.
+    /// Whether it was sent to a launcher, in this run or an earlier one.
     pub(super) launched: bool,
     pub(in super::super) ended: bool,
-    /// Bytes that its sandbox may hold; `None`: it is not measured.
+    /// The disk limit of its sandbox in bytes; `None`: it is not measured.
     pub(super) disk_limit_bytes: Option<u64>,
     /// Bytes in its sandbox at the last measurement.
     pub(super) disk_used_bytes: Option<u64>,
-    /// Its sandbox held more than the limit: both, in bytes.
+    /// The limit and the usage in bytes, once its sandbox has exceeded the limit.
     pub(super) disk_exceeded: Option<(u64, u64)>,
-    /// The harshest thing that was asked of it, for a launcher that has to be told again.
+    /// The strongest action requested so far, for resending to a new launcher.
     pub(in super::super) asked: Asked,
-    /// What it is to hold, where that changed before it was launched.
+    /// Its new resource limits, if they changed before it was launched.
     pub(super) resized: Option<Resize>,
-    /// It was to get an image or a network, or has them.
+    /// Whether an image or a network was requested for it or has been provided.
     pub(super) is_provisioned: bool,
-    /// What it got.
+    /// The image and network that were provided.
     pub(super) provided: Option<Provided>,
 }
 
-/// What was asked of a container.
+/// The action requested for a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in super::super) enum Asked {
     Run,
@@ -56,7 +56,7 @@ pub(in super::super) enum Asked {
 }
 
 impl Live {
-    /// Enters a container, already launched or not yet.
+    /// Adds a container, which may already be launched.
     pub(in super::super) fn add(
         &mut self,
         id: &ContainerId,
@@ -127,33 +127,33 @@ impl Live {
             .collect()
     }
 
-    /// Notes what is asked of a container before anything is done about it.
+    /// Records the action requested for a container, before it is carried out.
     pub(in super::super) fn ask(&mut self, id: &ContainerId, asked: Asked) {
         if let Some((_, container)) = self.get(id) {
             container.asked = container.asked.max(asked);
         }
     }
 
-    /// A container that the launcher speaks of and that did not end before.
+    /// The container with this launcher number, unless it has already terminated.
     pub(super) fn running(&mut self, number: u64) -> Option<&mut LiveContainer> {
         let container = self.containers.get_mut(&number);
         container.filter(|container| !container.ended)
     }
 
-    /// Takes out a container.
+    /// Removes a container.
     pub(in super::super) fn remove(&mut self, id: &ContainerId) -> Option<(u64, LiveContainer)> {
         let number = self.numbers.remove(id)?;
         Some((number, self.containers.remove(&number)?))
     }
 
-    /// Takes out all of them.
+    /// Removes all containers.
     pub(in super::super) fn take(&mut self) -> impl Iterator<Item = LiveContainer> + use<> {
         self.numbers.clear();
         std::mem::take(&mut self.containers).into_values()
     }
 
-    /// What a launcher has to take up. Those whose end is not written down yet are among them:
-    /// the journal must keep it until then.
+    /// The containers that a launcher must recover. This includes those whose exit is not persisted
+    /// yet, which the journal must keep until then.
     pub(super) fn to_recover(&self) -> Vec<Recover> {
         let launched = self.containers.iter().filter(|(_, c)| c.launched);
         launched
@@ -166,7 +166,8 @@ impl Live {
             .collect()
     }
 
-    /// What was asked of running containers, for a launcher that may not have heard it.
+    /// The actions requested for running containers, for a launcher that may not have received
+    /// them.
     pub(in super::super) fn asked(&self) -> Vec<(u64, Asked)> {
         let running = self
             .containers
@@ -175,7 +176,7 @@ impl Live {
         running.map(|(number, c)| (*number, c.asked)).collect()
     }
 
-    /// Containers that were on their way to the launcher when that was lost: neither there nor
+    /// The containers whose launch was in transit when the launcher was lost: neither launched nor
     /// being prepared.
     pub(super) fn stranded(&self) -> Vec<ContainerId> {
         let stranded = self

@@ -27,7 +27,7 @@ const NVIDIA_COMMON: [&str; 4] = [
 pub(super) const HOOK_NAMES: [&str; 3] = ["prestart", "createRuntime", "createContainer"];
 const HOOK_SECONDS: u64 = 60;
 
-/// What the launcher has to do for a container's devices.
+/// The device files and hooks that the launcher must set up for a container.
 #[derive(Debug, Default)]
 pub(crate) struct Granted {
     pub(super) devices: Vec<Device>,

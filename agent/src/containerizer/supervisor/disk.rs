@@ -1,8 +1,9 @@
-//! `disk/du`: measures the sandboxes of running tasks and ends those that hold more than they
-//! asked for.
+//! `disk/du`: measures the sandboxes of running tasks and kills those that use more than they
+//! requested.
 //!
-//! Between two looks a task may exceed its limit, as in Mesos: a project quota would be exact,
-//! but few file systems are mounted with one. What a task deleted but holds open is not seen.
+//! As in Mesos, a task may exceed its limit between two measurements. A project quota would be
+//! exact, but few file systems are mounted with one. Files that a task has deleted but holds open
+//! are not counted.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,7 +19,7 @@ use super::containers::Live;
 use super::handle::Order;
 use super::provision::Provisioner;
 
-/// Looks at every sandbox with a limit, one after the other, again and again.
+/// Periodically measures every sandbox that has a limit, one at a time.
 pub(in super::super) async fn watch(
     live: Arc<Mutex<Live>>,
     orders: mpsc::Sender<Order>,
@@ -32,7 +33,7 @@ pub(in super::super) async fn watch(
             .unwrap_or_else(PoisonError::into_inner)
             .with_disk_limit();
         for (id, sandbox, limit, has_image) in limited {
-            // What it changes of its image is as much its own as what it writes.
+            // Changes to the image's files count towards the limit too.
             let changes = has_image.then(|| provisioner.changes(&id));
             let measure = move || {
                 let folders = std::iter::once(&sandbox).chain(&changes);
@@ -56,8 +57,8 @@ pub(in super::super) async fn watch(
     }
 }
 
-/// What a folder holds on its own file system, in bytes as the disk counts them; several names
-/// of one file count once.
+/// The disk space that a directory uses on its own file system, in bytes of allocated blocks. Hard
+/// links to one file count once.
 fn used_bytes(folder: &Path) -> u64 {
     let Ok(root) = fs::symlink_metadata(folder) else {
         return 0;
@@ -66,12 +67,12 @@ fn used_bytes(folder: &Path) -> u64 {
     let mut open: Vec<PathBuf> = vec![folder.to_owned()];
     let mut used = 0_u64;
     while let Some(folder) = open.pop() {
-        // Unreadable or just deleted: what cannot be seen is not counted.
+        // A directory that is unreadable or was just deleted is not counted.
         let Ok(entries) = fs::read_dir(&folder) else {
             continue;
         };
         for entry in entries.flatten() {
-            // Of links themselves, not of what they point to.
+            // This does not follow symlinks.
             let Ok(metadata) = entry.metadata() else {
                 continue;
             };

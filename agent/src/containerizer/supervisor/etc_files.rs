@@ -96,7 +96,8 @@ pub(super) fn resolv_conf_volume(dns: &Dns) -> Volume {
     }
 }
 
-/// What replaces lines of `resolv`, the file that the container would otherwise have.
+/// The DNS settings that replace lines of `resolv`, the file that the container would otherwise
+/// have.
 fn asked_dns(network: &Network, resolv: &str) -> Dns {
     let mut asked = network.dns.clone();
     let has_domains = asked.search.iter().any(|domain| domain != ".");
@@ -132,7 +133,7 @@ fn resolv(dns: &Dns) -> String {
     let mut text: String = servers
         .map(|server| format!("nameserver {server}\n"))
         .collect();
-    // The domain `.` stands for none.
+    // The domain `.` means no domain.
     let search = dns.search.iter().filter(|domain| *domain != ".");
     let search: Vec<String> = search.cloned().collect();
     for (word, values) in [("search", &search), ("options", &dns.options)] {

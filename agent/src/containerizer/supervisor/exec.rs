@@ -1,7 +1,7 @@
-//! A session from the agent's side: pipes or a terminal to a program in a running container.
+//! The agent's side of a session: pipes or a terminal to a program in a running container.
 //!
-//! The agent holds one end of each, the program the other. Nothing is buffered here: what nobody
-//! reads stays in the pipe, and a program that writes on waits.
+//! The agent holds one end of each and the program the other. Nothing is buffered here: unread
+//! output stays in the pipe, and a program that keeps writing blocks.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -23,41 +23,42 @@ use super::terminal::Terminal;
 use super::user::User;
 use crate::core::Launch;
 
-/// How much is read at a time.
+/// The number of bytes read at a time.
 const CHUNK_LEN: usize = 32 * 1024;
-/// A session starts, or not, and ends: no more is ever said of it.
+/// The capacity of a session's event queue. A session reports only its start or failure, and its
+/// exit.
 const EVENTS_MAX: usize = 4;
-/// What a terminal takes for the end of its input (`VEOF`) unless its program sets another.
+/// A terminal's end-of-input character (`VEOF`), unless its program sets another.
 const END_OF_INPUT: &[u8] = &[4];
 
-/// What a program is to find as its standard streams.
+/// The standard streams of a session's program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stdio {
-    /// Nothing to read, and one pipe for all that it writes.
+    /// Empty stdin, and one pipe for stdout and stderr.
     Captured,
-    /// A pipe each; without `stdin` nothing to read.
+    /// One pipe for each stream. Without `stdin`, the input is empty.
     Pipes {
-        /// Whether there is something to read.
+        /// Whether the program gets a pipe as stdin.
         stdin: bool,
     },
     /// A terminal of this size.
     Terminal(WindowSize),
 }
 
-/// What the launcher says of a session.
+/// An event from the launcher about a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in super::super) enum SessionEvent {
-    /// Its program runs.
+    /// Its program has started.
     Started,
-    /// Its program could not be started; one sentence.
+    /// Its program could not be started; holds the error message.
     Refused(String),
-    /// Its program ended, and all that it had begun: the wait status.
+    /// Its program and all descendants have exited; holds the wait status.
     Left(i32),
-    /// It was killed with the launcher, or there is none.
+    /// It was killed with the launcher, or there is no launcher.
     Lost,
 }
 
-/// Where the program of a session reads from.
+/// The writer for the stdin of a session's program.
 #[derive(Debug)]
 pub(crate) enum SessionInput {
     None,
@@ -65,27 +66,26 @@ pub(crate) enum SessionInput {
     Terminal(Arc<Terminal>),
 }
 
-/// What the program of a session writes, and how it ends. When this is dropped, the session is
-/// ended.
+/// The output and exit status of a session's program. Dropping this closes the session.
 #[derive(Debug)]
 pub(crate) struct SessionOutput {
     outputs: Outputs,
     events: mpsc::Receiver<SessionEvent>,
-    /// Somebody may still write.
+    /// Whether any output stream still has a writer.
     open: bool,
     left: Option<i32>,
 }
 
-/// The next thing that is heard of a session.
+/// The next output or the final status of a session.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Heard {
-    /// Its program wrote.
+    /// Output from its program.
     Wrote(Source, Bytes),
-    /// Its program ended, with this wait status, and everything it wrote was heard.
+    /// Its program exited with this wait status, and all its output has been delivered.
     Left(i32),
-    /// Its program could not be started; one sentence.
+    /// Its program could not be started; holds the error message.
     Refused(String),
-    /// It was killed with the launcher, or there is none.
+    /// It was killed with the launcher, or there is no launcher.
     Lost,
 }
 
@@ -98,21 +98,21 @@ enum Outputs {
     Terminal(Option<Arc<Terminal>>),
 }
 
-/// Which of a program's outputs.
+/// One of a program's output streams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Source {
     Stdout,
     Stderr,
 }
 
-/// One more program in a running container.
+/// An additional program in a running container.
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) input: SessionInput,
     pub(crate) output: SessionOutput,
 }
 
-/// An order to start one.
+/// A request to start a session.
 #[derive(Debug)]
 pub(crate) struct Entering {
     pub(in super::super) launch: Launch,
@@ -133,13 +133,14 @@ impl Sessions {
     /// Starts the program of `launch` in its container, which must be running.
     ///
     /// # Errors
-    /// A sentence when the streams cannot be made or the user is unknown; all else is an event.
+    /// A message if the streams cannot be created or the user is unknown. All other failures arrive
+    /// as events.
     pub(crate) async fn enter(
         &self,
         launch: Launch,
         stdio: Stdio,
     ) -> Result<Session, SessionOpenError> {
-        // A container with an image has its users on record.
+        // The users of a container with an image are already recorded.
         let name = launch.user.clone().filter(|_| launch.image.is_none());
         let switch_user = self.switch_user;
         let user = spawn_blocking(move || User::find(name.as_deref(), switch_user)).await??;
@@ -178,7 +179,7 @@ impl Sessions {
     }
 }
 
-/// Our ends and the program's.
+/// Creates the agent's and the program's ends of the streams.
 fn open(
     stdio: Stdio,
     terminal: Option<OwnedFd>,
@@ -224,8 +225,8 @@ fn open(
 }
 
 impl SessionInput {
-    /// Passes bytes on; returns when the program's pipe or terminal has taken them. An error means
-    /// that it reads no more.
+    /// Writes bytes and returns when the program's pipe or terminal has accepted them. An error
+    /// means that the program no longer reads.
     pub(crate) async fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         match self {
             Self::None => Ok(()),
@@ -234,7 +235,7 @@ impl SessionInput {
         }
     }
 
-    /// Nothing more comes.
+    /// Signals the end of input.
     pub(crate) async fn close(&mut self) {
         if let Self::Terminal(terminal) = self {
             let _ = terminal.write_all(END_OF_INPUT).await;
@@ -243,20 +244,20 @@ impl SessionInput {
         }
     }
 
-    /// The window has this size now; nothing happens where there is none.
+    /// Sets the terminal's window size. Does nothing without a terminal.
     pub(crate) fn resize(&self, size: WindowSize) {
         if let Self::Terminal(terminal) = self {
-            // Refused only for a terminal that is gone.
+            // This fails only for a terminal that is gone.
             let _ = terminal.resize(size);
         }
     }
 }
 
 impl SessionOutput {
-    /// Waits until the program runs.
+    /// Waits until the program has started.
     ///
     /// # Errors
-    /// Why it never will.
+    /// The reason why it will never start.
     pub(crate) async fn started(&mut self) -> Result<(), Heard> {
         match self.events.recv().await {
             Some(SessionEvent::Started) => Ok(()),
@@ -265,8 +266,7 @@ impl SessionOutput {
         }
     }
 
-    /// The next thing; after all but `Wrote` nothing more comes. May be dropped and called again
-    /// without losing anything.
+    /// The next event. Every event except `Wrote` is the last. Cancel-safe.
     pub(crate) async fn next(&mut self) -> Heard {
         loop {
             if let Some(status) = self.left {
@@ -293,8 +293,7 @@ impl SessionOutput {
 }
 
 impl Outputs {
-    /// The next bytes that were written; `None` when all that could write are gone. May be dropped
-    /// and called again without losing anything.
+    /// The next output; `None` when all writers are gone. Cancel-safe.
     async fn next(&mut self) -> Option<(Source, Bytes)> {
         loop {
             let (source, read) = match self {
@@ -317,7 +316,8 @@ impl Outputs {
         }
     }
 
-    /// What is there already; `None` when there is nothing. Whoever wrote it has ended.
+    /// Reads the remaining output without waiting, after the writers have exited; `None` if there
+    /// is none.
     fn rest(&mut self) -> Option<(Source, Bytes)> {
         for source in [Source::Stdout, Source::Stderr] {
             let read = match (&*self, source) {
@@ -357,7 +357,7 @@ fn try_read(pipe: Option<&pipe::Receiver>) -> io::Result<Bytes> {
         return Ok(Bytes::new());
     };
     let mut buffer = vec![0; CHUNK_LEN];
-    // Not through the runtime, which may not have heard yet that there is something.
+    // Read directly, because the runtime may not have seen the readiness event yet.
     let n = rustix::io::read(pipe, &mut buffer[..])?;
     buffer.truncate(n);
     Ok(buffer.into())

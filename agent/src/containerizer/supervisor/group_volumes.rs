@@ -44,7 +44,7 @@ pub(super) struct GroupVolumes {
     n_replacements: AtomicU64,
 }
 
-/// Those of one executor's run. Lock `state` before `replaced`.
+/// The shared volumes of one executor run. Lock `state` before `replaced`.
 #[derive(Debug)]
 pub(super) struct Group {
     storage: Storage,
@@ -58,7 +58,7 @@ pub(super) struct Group {
 #[derive(Debug, Default)]
 struct State {
     is_removed: bool,
-    /// The persistent volumes that have their owner and mode.
+    /// The persistent volumes whose owner and mode have been set.
     claimed: BTreeSet<String>,
     /// On an agent without root: the only task that may ask to share its IPC namespace.
     ipc_task: Option<String>,
@@ -156,7 +156,7 @@ fn lock<T>(guarded: &Mutex<T>) -> MutexGuard<'_, T> {
 struct Owner {
     uid: u32,
     gid: u32,
-    /// `gid` stands for the executor's `fs_group`.
+    /// Whether `gid` represents the executor's `fs_group`.
     is_fs_group: bool,
 }
 

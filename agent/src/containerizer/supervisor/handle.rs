@@ -1,4 +1,4 @@
-//! The containerizer as the agent's loop sees it: orders in, facts out.
+//! The containerizer's interface for the agent's loop: commands in, events out.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -22,16 +22,16 @@ use crate::config::{Isolation, Isolator, IsolatorSettings, LauncherCommand};
 use crate::core::{ContainerId, Earlier, Input, Launch};
 use crate::fetcher::Fetcher;
 
-/// Orders that may wait. The core's loop waits when they fill the queue; the launcher is always
-/// read.
+/// The capacity of the command queue. The core's loop waits when it is full; the launcher's events
+/// are always read.
 const QUEUE_LEN: usize = 1024;
 
-/// How containers are made on this agent.
+/// The containerizer's configuration.
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {
     pub(crate) launcher: LauncherCommand,
     pub(crate) isolation: Isolation,
-    /// The agent's own part of cgroup paths.
+    /// The agent's component of cgroup paths.
     pub(crate) cgroup: String,
     pub(crate) work_dir: PathBuf,
     pub(crate) switch_user: bool,
@@ -44,27 +44,27 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Whether sandboxes are measured and tasks ended that hold too much.
+    /// Whether sandboxes are measured and tasks that exceed their disk limit are killed.
     pub(super) fn limits_disk(&self) -> bool {
         self.isolation.wanted().contains(&Isolator::DiskDu) && self.isolators.enforce_disk_quota
     }
 }
 
-/// What the core asks of the containerizer.
+/// A command from the core to the containerizer.
 #[derive(Debug)]
 pub(crate) enum Order {
     Start(Box<Launch>),
     Terminate(ContainerId),
     Destroy(ContainerId),
-    /// Its end is written down.
+    /// The container's exit has been persisted.
     Release(ContainerId),
-    /// It is to hold this much from now on.
+    /// Change a container's resource limits.
     Resize(Resize),
-    /// Files are there, or not.
+    /// Fetching and provisioning for a container have finished or failed.
     Fetched(Box<Prepared>, Result<Option<Box<Provided>>, LaunchError>),
-    /// Start one more program in a running container.
+    /// Start an additional program in a running container.
     Enter(Box<Entering>),
-    /// Nobody listens to this session any more.
+    /// This session no longer has a receiver.
     CloseSession(u64),
     /// Send the terminal of this container's task through the socket.
     Attach(ContainerId, OwnedFd),
@@ -72,7 +72,7 @@ pub(crate) enum Order {
     OpenTerminal(ContainerId, OwnedFd),
 }
 
-/// What a running container is to hold.
+/// The new resource limits of a running container.
 #[derive(Debug)]
 pub(crate) struct Resize {
     pub(crate) container: ContainerId,
@@ -89,17 +89,17 @@ pub(crate) struct Prepared {
     pub(in super::super) user: User,
     pub(in super::super) sandbox: PathBuf,
     pub(super) granted: Granted,
-    /// Of a nested one: the sandbox, for files to be made in.
+    /// For a nested container, its open sandbox directory, in which files are created.
     pub(in super::super) folder: Option<OwnedFd>,
 }
 
-/// Where a port of a container is.
+/// How the agent reaches a container's port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reached {
     /// On this machine's loopback address.
     Here,
     At(IpAddr),
-    /// The same by another port.
+    /// On the loopback address, through a published port.
     By(allotment_network::PortMapping),
 }
 
@@ -109,18 +109,18 @@ pub(crate) struct Containerizer {
     orders: mpsc::Sender<Order>,
     live: Arc<Mutex<Live>>,
     switch_user: bool,
-    /// Dropped or used, it ends the supervisor.
+    /// Stops the supervisor when it is used or dropped.
     stop: oneshot::Sender<()>,
     supervisor: JoinHandle<()>,
     /// The isolators that are active.
     pub(crate) isolation: Vec<Isolator>,
-    /// Of everything that was wanted: what it enforces, or why it cannot be had.
+    /// For each requested isolator, what it enforces or why it is unavailable.
     pub(crate) found: Vec<(Isolator, Result<String, String>)>,
 }
 
 impl Containerizer {
-    /// Starts a launcher, which takes up the containers of an earlier run; what happens to
-    /// containers arrives at `inputs`.
+    /// Starts a launcher, which recovers the containers of an earlier run. Container events are
+    /// sent to `inputs`.
     pub(crate) async fn start(
         settings: Settings,
         earlier: Vec<Earlier>,
@@ -189,13 +189,13 @@ impl Containerizer {
         })
     }
 
-    /// Hands an order over.
+    /// Queues a command.
     pub(crate) async fn order(&self, order: Order) {
-        // Only a supervisor that is gone refuses, and then the agent is stopping.
+        // This fails only if the supervisor is gone, and then the agent is stopping.
         let _ = self.orders.send(order).await;
     }
 
-    /// Where a port of a container is; `None`: nowhere.
+    /// How to reach a container's port; `None` if it is unreachable.
     pub(crate) fn address(&self, id: &ContainerId, port: u16) -> Option<Reached> {
         let mut live = self.live.lock().unwrap_or_else(PoisonError::into_inner);
         let provided = live.get(id).and_then(|(_, c)| c.provided.as_ref());
@@ -224,7 +224,7 @@ impl Containerizer {
         live.disk_usage()
     }
 
-    /// What starts further programs in running containers.
+    /// A handle that starts additional programs in running containers.
     pub(crate) fn sessions(&self) -> Sessions {
         Sessions {
             orders: self.orders.clone(),
@@ -232,14 +232,14 @@ impl Containerizer {
         }
     }
 
-    /// Ends the launcher, and with it every container that is not to outlive the agent.
+    /// Stops the launcher, which kills every container that must not survive the agent.
     pub(crate) async fn stop(self) {
         let _ = self.stop.send(());
         let _ = self.supervisor.await;
     }
 }
 
-/// Isolators that work in the agent itself and need nothing of the machine.
+/// The isolators that run in the agent itself and need no support from the machine.
 fn agents_own(wanted: &[Isolator]) -> Vec<(Isolator, Result<String, String>)> {
     wanted
         .iter()

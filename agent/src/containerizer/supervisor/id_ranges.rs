@@ -37,7 +37,7 @@ impl IdRanges {
     /// The first id of this host user's range. Blocks.
     ///
     /// # Errors
-    /// A sentence.
+    /// A message that names the file and the cause.
     pub(super) fn base_of(&self, uid: u32) -> Result<u32, ImageProvisionError> {
         self.assign(uid)
             .map_err(|error| ImageProvisionError::IdRange {

@@ -35,7 +35,7 @@ pub(super) struct Provisioned {
     _pin: Option<Pin>,
 }
 
-/// What is kept of a container's image beside it.
+/// The persisted description of a container's image.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Record {
     image: String,
@@ -81,7 +81,7 @@ impl Record {
         )
     }
 
-    /// The variables of a program in this image that is given `set`.
+    /// The environment of a program in this image, given the task's variables `set`.
     pub(super) fn environment(
         &self,
         set: &[(String, String)],
@@ -103,7 +103,7 @@ impl Record {
     }
 }
 
-/// Makes the folders of a container with an image, and gives it its sandbox. Blocks.
+/// Creates the directories of a container with an image, and sets the owner of its sandbox. Blocks.
 pub(super) fn make(
     (store, id_ranges): (&Arc<Store>, &IdRanges),
     (contents, asked): (&Contents, &Image),
@@ -230,8 +230,8 @@ pub(super) fn make(
     })
 }
 
-/// The uid and gid in a container that stand for its host user. An id outside the range can exist
-/// in no other way, so it takes that place even if the image `maps_root`.
+/// The uid and gid in a container that map to its host user. An id outside the range cannot be
+/// mapped in any other way, so it is chosen even if the image `maps_root`.
 fn host_users_ids(asked: &Image, (uid, gid): (u32, u32)) -> (u32, u32) {
     if !asked.maps_root {
         return (uid, gid);
@@ -245,7 +245,7 @@ fn not_made(error: io::Error) -> ImageProvisionError {
     ImageProvisionError::CreateDirectories { error }
 }
 
-/// Reads an image that was named by its path, and has at most one layer. Blocks.
+/// Reads an image that was specified by its path, and has at most one layer. Blocks.
 fn inspect(
     contents: &Contents,
     root: &Root,
@@ -261,8 +261,8 @@ fn inspect(
     }
 }
 
-/// A user of the image, with further `groups`. `:GROUP` is the image's `default` user with another
-/// group. Blocks.
+/// Resolves a user of the image, with additional `groups`. `:GROUP` is the image's `default` user
+/// with another group. Blocks.
 fn identity_in(
     root: &Root,
     (user, default): (&str, &str),
@@ -283,7 +283,7 @@ fn identity_in(
 }
 
 impl Provisioned {
-    /// That of a container of an earlier run, from its directory. Blocks.
+    /// Recovers the image of an earlier run's container from its directory. Blocks.
     pub(super) fn recover(store: &Arc<Store>, folder: &Path) -> Option<Self> {
         let record: Record = serde_json::from_slice(&fs::read(folder.join("record")).ok()?).ok()?;
         let (root, pin) = match record.directory {
@@ -332,10 +332,11 @@ impl Provisioned {
         }
     }
 
-    /// Who runs in it: whom the container was made for, or another one that it knows.
+    /// The user for a program in this image: the container's own, or another that the image
+    /// defines.
     ///
     /// # Errors
-    /// It knows no such user.
+    /// The image has no such user.
     pub(super) fn user(&self, asked: Option<&Image>) -> Result<User, ImageProcessError> {
         let asked = asked.filter(|image| matches!(image.name, ImageName::Registry(_)));
         let Some((user, asked)) = asked.and_then(|image| Some((image.user.as_ref()?, image)))
@@ -351,12 +352,12 @@ impl Provisioned {
         ))
     }
 
-    /// What the launcher makes a container's root of.
+    /// The root file system description for the launcher.
     pub(super) fn to_wire(&self, container: &ContainerId, asked: &Image) -> messages::Root {
         messages::Root {
             layers_dir: self.root.layers_dir.as_os_str().as_encoded_bytes().to_vec(),
             layers: self.root.layers.clone(),
-            // Both lie in the work folder.
+            // Both directories are in the work directory.
             folder: format!("../../roots/{container}"),
             read_only: asked.read_only,
             tmpfs: asked.tmpfs.clone(),
@@ -368,10 +369,10 @@ impl Provisioned {
         }
     }
 
-    /// The program and its arguments, where the task leaves them to the image.
+    /// The program and its arguments, for a task that leaves them to the image.
     ///
     /// # Errors
-    /// The image names none.
+    /// The image specifies no program.
     pub(super) fn command(
         &self,
         image: &Image,

@@ -1,25 +1,29 @@
-//! The agent's side of containers: keeps a launcher alive, prepares containers for it, and turns its
-//! news into the core's input.
+//! The agent's side of containers: keeps a launcher alive, prepares containers for it, and turns
+//! its events into inputs for the core.
 //!
-//! - `handle`: orders in, facts out, as the agent's loop sees it. `containers`: the books.
-//! - `orders`: what is done before the launcher hears of an order; `staging`: the slow part of it.
-//!   `news`: what the launcher says. `launch_error`: the step at which a launch failed.
-//! - `process`: one launcher process; `outgoing`: bytes on their way to it, with descriptors.
-//! - `exec`: streams of further programs in containers; `sessions`: who hears of them. `attach`: the
-//!   terminal that a task was started with; `terminal`: our side of one.
+//! - `handle`: the interface for the agent's loop, with commands in and events out. `containers`:
+//!   the table of containers.
+//! - `orders`: the preparation of a command before it is sent to the launcher; `staging`: its slow
+//!   part. `news`: the launcher's events. `launch_error`: the step at which a launch failed.
+//! - `process`: one launcher process; `outgoing`: the bytes and descriptors queued for it.
+//! - `exec`: the streams of additional programs in containers; `sessions`: the receivers of their
+//!   events. `attach`: the terminal that a task was started with; `terminal`: the agent's side of a
+//!   terminal.
 //! - `nested`: sandboxes of nested containers. `attempts`: containers of a task that restarts.
 //! - `shared_networks`: one network for a group of tasks. `volume_plugins`: external volumes;
-//!   `plugin_discovery`: where their plugins are.
+//!   `plugin_discovery`: finds their plugins.
 //! - `group_volumes`: the volumes that the tasks of a group share.
-//! - `provision`: images and networks. `rootless`: what of them the agent can have without root.
+//! - `provision`: images and networks. `rootless`: the subset that works without root.
 //! - `image_root`: the directories and user of a container with an image; `etc_files`: its `hosts`
 //!   and `resolv.conf`; `sandbox_login`: registry credentials among its fetched files.
 //!   `path_image`: SIF files and unpacked directories.
-//! - `devices`: GPUs and device files, with `cdi` specifications. `named_volumes`: Docker's.
+//! - `devices`: GPUs and device files, with `cdi` specifications. `named_volumes`: Docker's named
+//!   volumes.
 //! - `user`: host accounts; `id_ranges`: host ids for the other users of their images.
-//! - `permissions`: who can enter the work directory; `volume_owner`: who owns a persistent volume.
+//! - `permissions`: access to the work directory; `volume_owner`: the owner of a persistent volume.
 //! - `volume_transfer`: export and import, as a `volume_archive` and under a `volume_seal`.
-//! - `sandbox`: made before a container starts, looked at after it ended. `disk`: measured.
+//! - `sandbox`: created before a container starts and inspected after it exits. `disk`: measures
+//!   sandboxes.
 
 mod attach;
 mod attempts;
@@ -87,13 +91,13 @@ pub(super) struct Supervisor {
     live: Arc<Mutex<Live>>,
     sessions: Mutex<OpenSessions>,
     inputs: mpsc::Sender<Input>,
-    /// For fetches to report to.
+    /// The queue to which fetches report their results.
     orders: mpsc::Sender<Order>,
     fetches: Arc<Semaphore>,
     volume_owners: VolumeOwners,
 }
 
-/// Why work with one launcher ended.
+/// Why the supervisor stopped using a launcher.
 enum Over {
     Stop,
     Lost(String),
@@ -120,12 +124,12 @@ impl Supervisor {
         }
     }
 
-    /// The books, for those who look.
+    /// The shared table of containers.
     pub(super) fn live(&self) -> Arc<Mutex<Live>> {
         Arc::clone(&self.live)
     }
 
-    /// Works until `stopped` says so or its sender is gone.
+    /// Runs until `stopped` fires or its sender is dropped.
     pub(super) async fn run(
         self,
         mut launcher: Launcher,
@@ -182,7 +186,7 @@ impl Supervisor {
         }
     }
 
-    /// Tells a new launcher what the last one may not have heard.
+    /// Resends to a new launcher the kill requests that the previous one may not have received.
     async fn ask_again(&self, launcher: &mut Launcher) {
         let mut bytes = Vec::new();
         for (number, asked) in self.lock().asked() {
@@ -192,11 +196,11 @@ impl Supervisor {
                 Asked::Destroy => put_order(order::Kind::Destroy(number), &mut bytes),
             }
         }
-        // A launcher that does not take it is gone as well, which shows in the next turn.
+        // If the write fails, this launcher is gone too, which the next iteration detects.
         let _ = launcher.write.write_all(&bytes).await;
     }
 
-    /// Containers whose orders were lost on their way to the launcher never begin.
+    /// Reports containers whose launch requests never reached the launcher as never started.
     fn give_up_stranded(&self) {
         let stranded = self.lock().stranded();
         for id in stranded {
@@ -204,7 +208,7 @@ impl Supervisor {
         }
     }
 
-    /// Answers orders while there is no launcher.
+    /// Handles commands for `wait` while there is no launcher, failing those that need one.
     async fn refuse_for(&self, wait: Duration, orders: &mut mpsc::Receiver<Order>) {
         let wait = tokio::time::sleep(wait);
         tokio::pin!(wait);
@@ -247,7 +251,8 @@ impl Supervisor {
         }
     }
 
-    /// Ends tasks whose sandboxes hold too much; returns only when nobody takes orders any more.
+    /// Kills tasks whose sandboxes exceed their disk limits. Returns only when the command queue is
+    /// closed.
     async fn watch_disks(&self) {
         if !self.settings.limits_disk() {
             return std::future::pending().await;
@@ -268,11 +273,11 @@ impl Supervisor {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Live> {
-        // Nothing panics while it is held; if something did, the table would still be whole.
+        // Nothing panics while the lock is held, and even then the table would be consistent.
         self.live.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The launcher never heard of this container.
+    /// Terminates a container that was never sent to the launcher.
     fn end_before_launch(&self, id: &ContainerId, outcome: Outcome) {
         let sandbox = {
             let mut live = self.lock();

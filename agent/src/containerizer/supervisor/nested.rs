@@ -1,8 +1,8 @@
-//! Nested containers on the agent's disk: each has a sandbox of its own in that of its parent,
-//! where it works and what it writes stays.
+//! The sandboxes of nested containers. Each has its own inside its parent's, as its working
+//! directory and for its output.
 //!
-//! The parent's sandbox is its task's, which may put anything there at any time: no link in it is
-//! followed.
+//! The parent's sandbox belongs to its task, which may put anything there at any time, so no
+//! symlink in it is followed.
 
 use std::fs;
 use std::io;
@@ -19,19 +19,20 @@ use super::sandbox::CONTAINERS;
 use super::user::User;
 use crate::core::{Launch, Nesting};
 
-/// Where a nested container lives.
+/// The location of a nested container's sandbox.
 #[derive(Debug, Clone)]
 pub(crate) struct NestedSandbox {
-    /// The sandbox of the topmost container above it, whose folder is the agent's own.
+    /// The sandbox of its top-level ancestor, which is in a directory that the agent controls.
     root: PathBuf,
-    /// Names from there down to its own: each one that is no path.
+    /// The container names from there down to its own. None of them is a path.
     path: Vec<String>,
 }
 
-/// Makes the sandbox of a nested container; its path, and itself, for files to be made in.
+/// Creates the sandbox of a nested container. Returns its path and a descriptor for creating files
+/// in it.
 ///
 /// # Errors
-/// A sentence.
+/// A message with the path and the cause.
 pub(in super::super) fn make(
     work_dir: &Path,
     launch: &Launch,
@@ -51,7 +52,7 @@ pub(in super::super) fn make(
 }
 
 impl NestedSandbox {
-    /// The place of a nested container, whose topmost one has this sandbox.
+    /// The location of a nested container whose top-level ancestor has this sandbox.
     pub(crate) fn of(work_dir: &Path, sandbox: &str, nesting: &Nesting) -> Self {
         Self {
             root: work_dir.join(sandbox),
@@ -67,7 +68,7 @@ impl NestedSandbox {
         sandbox
     }
 
-    /// Its own name, and the folder that it is made in.
+    /// Opens the directory that contains its sandbox. Returns its name and that directory.
     fn place(&self) -> Result<(&str, OwnedFd), Errno> {
         let (name, above) = self.path.split_last().ok_or(Errno::EINVAL)?;
         let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
@@ -84,7 +85,7 @@ impl NestedSandbox {
         Ok((name, containers))
     }
 
-    /// Makes its sandbox.
+    /// Creates its sandbox.
     fn make(&self, user: &User) -> Result<OwnedFd, Errno> {
         let (name, containers) = self.place()?;
         mkdirat(&containers, name, Mode::from_bits_truncate(0o755))?;
@@ -101,7 +102,7 @@ impl NestedSandbox {
     /// Removes its sandbox.
     pub(crate) fn remove(&self) -> io::Result<()> {
         let (name, containers) = match self.place() {
-            // With the sandbox of its parent.
+            // It was removed with its parent's sandbox.
             Err(Errno::ENOENT) => return Ok(()),
             other => other?,
         };
@@ -151,7 +152,7 @@ mod tests {
         outer.remove().unwrap();
         outer.remove().unwrap();
         assert!(!parent.join("containers/n").exists());
-        // A task may put links in the way.
+        // A task may plant symlinks on the path.
         fs::write(outside.join("kept"), "").unwrap();
         symlink(&outside, parent.join("containers/n")).unwrap();
         assert!(outer.make(&nobody()).is_err());

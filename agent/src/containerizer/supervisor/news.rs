@@ -1,4 +1,4 @@
-//! What the launcher says, turned into facts for the core and events for sessions.
+//! Converts the launcher's events into inputs for the core and events for sessions.
 
 use std::num::NonZeroU64;
 use std::path::PathBuf;
@@ -18,11 +18,11 @@ use super::launch_error::LaunchError;
 use super::sandbox::{disk_is_full, summary};
 use crate::core::{ContainerId, Input, OutOfMemory, Outcome};
 
-/// A container that ended, with its sandbox.
+/// A terminated container with its outcome and sandbox.
 type Ending = (ContainerId, Outcome, PathBuf);
 
 impl Supervisor {
-    /// Passes news on until there are none; why.
+    /// Forwards the launcher's events until the connection ends. Returns the reason.
     pub(super) async fn read(&self, socket: &mut OwnedReadHalf, inbox: &mut Inbox) -> String {
         let mut buffer = vec![0; 64 * 1024];
         loop {
@@ -99,7 +99,7 @@ impl Supervisor {
         }
     }
 
-    /// Notes an end, of which news may come twice.
+    /// Records a container's exit, which may be reported twice.
     fn end(&self, live: &mut Live, number: u64, mut outcome: Outcome, ended: &mut Vec<Ending>) {
         if let Some(container) = live.running(number) {
             container.ended = true;
@@ -115,8 +115,8 @@ impl Supervisor {
         }
     }
 
-    /// Says that a container ended, from a task of its own: the core's loop may be waiting for
-    /// orders to be taken while its queue of facts is full.
+    /// Reports a container's exit from a separate task. The core's loop may be waiting for room in
+    /// the command queue while its own input queue is full.
     pub(super) fn say_ended(&self, container: ContainerId, outcome: Outcome, sandbox: PathBuf) {
         let inputs = self.inputs.clone();
         tokio::spawn(say(inputs, Vec::new(), vec![(container, outcome, sandbox)]));
@@ -144,8 +144,8 @@ fn outcome(ended: &messages::Ended) -> Outcome {
     }
 }
 
-/// Passes facts on. All that started comes before all that ended: a container that did both did
-/// so in this order.
+/// Sends inputs to the core. All starts precede all exits, which keeps the order for a container
+/// that did both.
 async fn say(inputs: mpsc::Sender<Input>, started: Vec<Input>, ended: Vec<Ending>) {
     for input in started {
         let _ = inputs.send(input).await;

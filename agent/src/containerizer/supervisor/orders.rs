@@ -1,5 +1,5 @@
-//! Orders on their way to the launcher: entered in the books, their sandboxes made, and written down
-//! for it.
+//! Processes commands for the launcher: records them in the container table, creates their
+//! sandboxes, and encodes the requests.
 
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
@@ -33,7 +33,7 @@ use crate::config::Isolator;
 use crate::core::image::SANDBOX;
 use crate::core::{ContainerId, Launch, Outcome};
 
-/// Orders handled before anything is written to the launcher.
+/// How many commands are handled before anything is written to the launcher.
 const BATCH_LEN: usize = 64;
 
 enum Prepare {
@@ -44,7 +44,7 @@ enum Prepare {
 }
 
 impl Supervisor {
-    /// Carries out orders until the launcher does not take them any more; why.
+    /// Carries out commands until writing to the launcher fails. Returns the reason.
     pub(super) async fn write(
         &self,
         socket: &mut OwnedWriteHalf,
@@ -89,7 +89,7 @@ impl Supervisor {
                             put_order(order::Kind::CloseSession(session), &mut out.bytes);
                         }
                     }
-                    // Whoever asked sees his socket closed where there is nothing to attach to.
+                    // If there is nothing to attach to, the requester sees its socket closed.
                     Prepare::Other(Order::Attach(id, socket)) => {
                         self.ask_for_terminal((&id, socket), order::Kind::Attach, &mut out);
                     }
@@ -120,14 +120,14 @@ impl Supervisor {
         }
     }
 
-    /// Enters in the books what is ordered, before it is tried: the launcher may be lost at any
-    /// moment, and this loop with it.
+    /// Records a command in the container table before it is attempted. The launcher may be lost at
+    /// any moment, which cancels this loop.
     pub(super) fn note(&self, order: &Order) {
         let mut live = self.lock();
         match order {
             Order::Start(launch) => {
                 let nested = launch.nested.as_ref();
-                // A nested one shares the process numbers of the one that it is in.
+                // A nested container shares its parent's PID namespace.
                 let run = launch.sandbox.run().filter(|_| nested.is_none());
                 live.add(&launch.container, PathBuf::new(), false, (run, nested));
             }
@@ -147,7 +147,7 @@ impl Supervisor {
         }
     }
 
-    /// Makes the sandboxes of a batch, off the loop, and keeps the order of orders.
+    /// Creates the sandboxes of a batch on a blocking thread, preserving the order of the commands.
     async fn prepare(&self, batch: &mut Vec<Order>) -> Vec<Prepare> {
         let batch = std::mem::take(batch);
         if !batch.iter().any(|order| matches!(order, Order::Start(_))) {
@@ -179,7 +179,8 @@ impl Supervisor {
                         let granted = devices::grant(&mut launch, &isolators, hides_devices)?;
                         named_volumes::resolve(&mut launch, &work_dir, &user);
                         if can_mount && user.switch.is_some() && !launch.volumes.is_empty() {
-                            // A link would need a way through the directory of all volumes.
+                            // A symlink would need permission to traverse the directory of all
+                            // volumes.
                             let mounted = launch.mount_volumes(&work_dir.to_string_lossy());
                             mounted.map_err(|cause| LaunchError::PersistentVolumes { cause })?;
                         }
@@ -219,7 +220,7 @@ impl Supervisor {
         prepared.await.unwrap_or_default()
     }
 
-    /// Writes the order to launch for the launcher.
+    /// Encodes the launch request for the launcher.
     fn launch(&self, prepared: Prepared, provided: Option<Provided>, out: &mut Outgoing) {
         let Prepared {
             launch,
@@ -306,7 +307,8 @@ impl Supervisor {
         }
     }
 
-    /// Whether nothing in a container can change its network, or outlive it there.
+    /// Whether no process of a container can change its network or remain in it after the container
+    /// exits.
     fn keeps_network(&self, launch: &Launch) -> bool {
         const NET_ADMIN: u64 = 1 << 12;
         let asked = &launch.confinement;
@@ -326,10 +328,10 @@ impl Supervisor {
                 .all(|isolator| self.isolation.contains(isolator))
     }
 
-    /// What the launcher has to know of a container, or of one more program in it.
+    /// Builds the launch request for a container, or for an additional program in it.
     ///
     /// # Errors
-    /// A sentence, when its image names no program and nobody else does.
+    /// A message if neither the image nor the task specifies a program.
     fn to_wire(
         &self,
         id: u64,
@@ -414,7 +416,8 @@ impl Supervisor {
         })
     }
 
-    /// The same for a further program in a container, which is there with its image and network.
+    /// Like `to_wire`, for an additional program in a container whose image and network already
+    /// exist.
     fn inside(
         &self,
         id: u64,
@@ -439,7 +442,8 @@ impl Supervisor {
         Ok(order)
     }
 
-    /// Notes what a container is to hold; one that is launched only later is told then.
+    /// Applies new resource limits. For a container that is not launched yet, they are sent after
+    /// its launch.
     fn resize(&self, resize: &Resize, bytes: &mut Vec<u8>) {
         let mut live = self.lock();
         let Some((id, container)) = live.get(&resize.container) else {
@@ -474,7 +478,7 @@ impl Supervisor {
         self.fail(id, LaunchError::Stopped);
     }
 
-    /// Hands one more program for a running container to the launcher.
+    /// Sends the launcher a request to start an additional program in a running container.
     fn enter(&self, entering: Entering, out: &mut Outgoing) {
         let Entering {
             launch,
@@ -531,7 +535,7 @@ fn host_user(launch: &Launch, switch_user: bool, work_dir: &Path) -> Result<User
         return Ok(user);
     }
     match User::find_for_image(name, switch_user) {
-        // Older versions started the container around it without a host user.
+        // Older versions started the parent container without a host user.
         Err(_) if launch.nested.is_some() => User::find(None, switch_user),
         found => found,
     }
@@ -544,7 +548,7 @@ fn check_host_pid(launch: &Launch, is_allowed: bool) -> Result<(), LaunchError> 
     Ok(())
 }
 
-/// The variables of a program on the machine's own files.
+/// The environment of a program that runs without an image.
 fn machines_env(launch: &Launch, user: &User, sandbox: &Path) -> Vec<String> {
     // A dynamic account has no home directory.
     let home = if user.is_dynamic {

@@ -1,4 +1,4 @@
-//! Bytes on their way to the launcher, and descriptors that travel with some of them.
+//! The bytes queued for the launcher, and the descriptors attached to some of them.
 
 use std::io::{self, IoSlice};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
@@ -7,21 +7,21 @@ use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::unix::OwnedWriteHalf;
 
-/// What is about to be sent.
+/// The data that is about to be sent.
 #[derive(Debug, Default)]
 pub(super) struct Outgoing {
     pub(in super::super) bytes: Vec<u8>,
-    /// Descriptors, each with the byte that carries it.
+    /// Descriptors, each with the offset of the byte that carries it.
     passed: Vec<(usize, Vec<OwnedFd>)>,
 }
 
 impl Outgoing {
-    /// Lets descriptors travel with the bytes that are appended next.
+    /// Attaches descriptors to the bytes that are appended next.
     pub(in super::super) fn pass(&mut self, descriptors: impl Into<Vec<OwnedFd>>) {
         self.passed.push((self.bytes.len(), descriptors.into()));
     }
 
-    /// Sends everything and closes the descriptors here.
+    /// Sends everything and closes this process's copies of the descriptors.
     pub(in super::super) async fn send(self, socket: &mut OwnedWriteHalf) -> io::Result<()> {
         let mut sent = 0;
         for (at, descriptors) in self.passed {

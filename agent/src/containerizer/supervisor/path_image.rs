@@ -79,7 +79,7 @@ pub(super) fn explain(errno: Errno) -> String {
     format!("{}; {fix}", errno.desc())
 }
 
-/// What a container needs to know of such an image.
+/// The properties of such an image that a container needs.
 #[derive(Debug)]
 pub(super) struct Inspected {
     /// The shell that loads the image's variables; `None` if it has none, or no shell.

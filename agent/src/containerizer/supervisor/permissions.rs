@@ -1,8 +1,8 @@
-//! Who can enter which part of the work directory.
+//! Access permissions within the work directory.
 //!
-//! A task owns its sandbox and volumes and can change their modes, and other users of its image need
-//! to read them. So the directory above each belongs to the agent, and an ACL lets only the task's
-//! host user pass through it.
+//! A task owns its sandbox and volumes and can change their modes, and other users of its image
+//! need to read them. So the directory above each belongs to the agent, and an ACL lets only the
+//! task's host user traverse it.
 //!
 //! ```text
 //! slaves/A/frameworks/F/executors/E    0711
@@ -29,7 +29,7 @@ use crate::core::Earlier;
 
 /// Only the owner has access.
 pub(super) const PRIVATE: u32 = 0o700;
-/// Others can pass through but not list.
+/// Others can traverse the directory but not list it.
 pub(super) const PASSAGE: u32 = 0o711;
 
 /// The attribute that holds an ACL: a version, then entries of tag, permissions and id (`acl(5)`).
@@ -51,7 +51,7 @@ pub(super) fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(mode))
 }
 
-/// Creates a private directory, with passages above it. Returns whether it is new.
+/// Creates a private directory with traversable parents. Returns whether it is new.
 pub(super) fn make_private(directory: &Path) -> io::Result<bool> {
     if let Some(parent) = directory.parent() {
         DirBuilder::new()
@@ -65,7 +65,7 @@ pub(super) fn make_private(directory: &Path) -> io::Result<bool> {
     }
 }
 
-/// Lets a user pass through a private directory. Returns whether it could not before.
+/// Lets a user traverse a private directory. Returns whether it could not before.
 pub(super) fn admit(directory: &Path, (uid, gid): (u32, u32)) -> io::Result<bool> {
     static UPDATING: Mutex<()> = Mutex::new(());
     let _updating = UPDATING.lock().unwrap_or_else(PoisonError::into_inner);
@@ -85,7 +85,8 @@ pub(super) fn admit(directory: &Path, (uid, gid): (u32, u32)) -> io::Result<bool
     }
 }
 
-/// Without ACLs the user's group passes, and everybody once a second group needs to.
+/// Without ACLs, lets the user's group traverse the directory, and all users once a second group
+/// needs to.
 fn admit_group(directory: &Path, gid: u32) -> io::Result<bool> {
     static WARNED: Once = Once::new();
     WARNED.call_once(|| {
@@ -162,7 +163,8 @@ pub(super) fn secure(work_dir: &Path, running: &[Earlier]) {
         ACCOUNTS,
     ] {
         let path = work_dir.join(name);
-        // Whether `network` exists tells that networks were used; it is created private.
+        // The existence of `network` shows that networks were used, so it is not created here. It
+        // is private from its creation.
         if name == ACCOUNTS || path.exists() {
             report(
                 &path,
@@ -270,7 +272,7 @@ fn other_owner(directory: &Path) -> Option<(u32, u32)> {
     (found.uid() != 0).then(|| (found.uid(), found.gid()))
 }
 
-/// The directories in one, without links.
+/// The subdirectories of a directory, excluding symlinks.
 pub(super) fn directories_in(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     entries

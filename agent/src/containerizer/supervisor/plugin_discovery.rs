@@ -15,7 +15,7 @@ use crate::provisioning::PluginPlaces;
 pub(super) enum Plugin {
     /// A process of the host behind a Unix socket.
     Unix(PathBuf),
-    /// The same behind `host:port`.
+    /// A process of the host behind `host:port`.
     Tcp(String),
     /// From `docker plugin install`. It runs in a container and reports paths of that container.
     Managed {
@@ -28,7 +28,7 @@ pub(super) enum Plugin {
 }
 
 impl Plugin {
-    /// Looks anew at each call, because plugins come and go while the agent runs.
+    /// Searches again at each call, because plugins can be added and removed while the agent runs.
     pub(super) fn find(places: &PluginPlaces, driver: &str) -> anyhow::Result<Self> {
         ensure!(
             !places.dirs.is_empty(),

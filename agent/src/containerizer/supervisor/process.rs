@@ -13,49 +13,49 @@ use super::super::protocol::messages::{Inbox, News, news, order, put};
 use super::handle::Settings;
 use crate::config::{Isolation, Isolator, LauncherCommand};
 
-/// The folder of the journal in the work folder.
+/// The journal's directory, relative to the work directory.
 const JOURNAL: &str = "meta/containers";
-/// How long the launcher may take to find out what the machine can do, leftovers included.
+/// How long the launcher may take to probe the machine and clean up leftovers.
 const SET_UP_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a launcher may take to end its containers when the agent stops.
+/// How long a launcher may take to kill its containers when the agent stops.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Why no launcher could be started.
 #[derive(Debug, thiserror::Error)]
 pub enum LauncherError {
-    /// The program does not start.
+    /// The program cannot be executed.
     #[error("cannot start the launcher {}; check that this binary still exists", program.display())]
     Spawn {
-        /// Which program.
+        /// The launcher program.
         program: PathBuf,
-        /// Why.
+        /// The cause.
         #[source]
         source: std::io::Error,
     },
-    /// It said nothing, or nonsense.
+    /// The launcher did not reply, or its reply was invalid.
     #[error("the launcher {} failed to start: {reason}", program.display())]
     NotReady {
-        /// Which program.
+        /// The launcher program.
         program: PathBuf,
-        /// Why.
+        /// The cause.
         reason: String,
     },
-    /// The operator insists on an isolator that this machine cannot give.
+    /// The operator requires an isolator that this machine does not support.
     #[error(
         "isolation {wanted} was requested, but {isolator} is unavailable: {reason}; run as root \
          on a machine that supports it, or use isolation auto or none"
     )]
     Isolation {
-        /// What was asked.
+        /// The requested isolation.
         wanted: Isolation,
-        /// Which is missing.
+        /// The unavailable isolator.
         isolator: Isolator,
-        /// Why.
+        /// The cause.
         reason: String,
     },
 }
 
-/// A launcher process and the way to it.
+/// A launcher process and the socket to it.
 #[derive(Debug)]
 pub(in super::super) struct Launcher {
     child: Child,
@@ -64,11 +64,11 @@ pub(in super::super) struct Launcher {
     pub(in super::super) inbox: Inbox,
 }
 
-/// What came of each isolator: what it enforces, or why it cannot be had.
+/// For each isolator, what it enforces or why it is unavailable.
 pub(super) type Found = Vec<(Isolator, Result<String, String>)>;
 
 impl Launcher {
-    /// Starts one and waits until it is ready; it begins with the containers in `recover`.
+    /// Starts a launcher and waits until it is ready. It recovers the containers in `recover`.
     pub(in super::super) async fn start(
         settings: &Settings,
         isolation: &[Isolator],
@@ -170,7 +170,7 @@ impl Launcher {
         Ok((launcher, found.collect()))
     }
 
-    /// The next piece of news.
+    /// Reads the next event.
     async fn next(&mut self) -> Result<Option<news::Kind>, String> {
         let mut buffer = vec![0; 64 * 1024];
         loop {
@@ -186,7 +186,7 @@ impl Launcher {
         }
     }
 
-    /// Closes the socket, which ends the launcher, and waits for that.
+    /// Closes the socket, which makes the launcher exit, and waits for the exit.
     pub(in super::super) async fn end(self) {
         let Self {
             mut child,
@@ -203,7 +203,8 @@ impl Launcher {
         }
     }
 
-    /// How it ended; one that does not end is killed, so that another can take its place.
+    /// Describes the launcher's exit status. A launcher that does not exit is killed, so that
+    /// another can replace it.
     pub(super) async fn how_it_ended(&mut self) -> String {
         match tokio::time::timeout(Duration::from_secs(1), self.child.wait()).await {
             Ok(Ok(status)) => status.to_string(),

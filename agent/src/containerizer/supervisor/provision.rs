@@ -1,17 +1,17 @@
-//! What a container has that is not the machine's: an image as its root, and a network.
+//! Provisions a container's image, which becomes its root, and its network.
 //!
 //! ```text
-//! images/                 what this agent pulled
-//! roots/CONTAINER/upper   what the container changes of its image
-//! roots/CONTAINER/etc/    files that it finds in `/etc`
-//! roots/CONTAINER/record  what the next run of the agent has to know of it
+//! images/                 the images that this agent pulled
+//! roots/CONTAINER/upper   the container's changes to its image
+//! roots/CONTAINER/etc/    its files in `/etc`
+//! roots/CONTAINER/record  the state that the agent's next run needs
 //! external/CONTAINER      its external volumes
 //! groups/RUN              the shared volumes of a default executor
 //! network/                addresses and ports
 //! ```
 //!
-//! All of it is found again or removed when an agent starts. Mounts and network namespaces belong
-//! to a container's processes and end with them.
+//! All of this is recovered or removed when an agent starts. Mounts and network namespaces belong
+//! to a container's processes and disappear with them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -51,10 +51,10 @@ use crate::core::{ContainerId, Input, Launch};
 use crate::outcomes::Outcomes;
 use crate::provisioning::ProvisionSettings;
 
-/// How often somebody is told what is waited for.
+/// The interval between progress reports to the core.
 const NEWS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Gives containers images and networks, and takes them back.
+/// Provides containers with images and networks, and releases them afterwards.
 #[derive(Debug, Clone)]
 pub(crate) struct Provisioner(Arc<Inner>);
 
@@ -72,37 +72,37 @@ struct Inner {
     shared: SharedNetworks,
     plugins: VolumePlugins,
     volumes: GroupVolumes,
-    /// Containers that ended without an agent and still have external volumes.
+    /// The containers that exited while no agent ran and still have external volumes.
     left_mounted: Vec<String>,
-    /// Those that ran when this agent started.
+    /// The containers that were running when this agent started.
     live: BTreeSet<String>,
-    /// What is being taken back.
+    /// The cleanups in progress.
     cleanups: Mutex<JoinSet<()>>,
 }
 
-/// What one container was given.
+/// The image, network and volumes provided to one container.
 #[derive(Debug)]
 pub(crate) struct Provided {
     pub(super) image: Option<Provisioned>,
-    /// For its first process; `None` once that has it.
+    /// The network namespace for its init; `None` once that has it.
     pub(super) namespace: Option<OwnedFd>,
     pub(super) address: Option<IpAddr>,
     pub(super) hostname: Option<String>,
-    /// It cannot be reached from here.
+    /// Whether its network is unreachable from the agent.
     pub(super) is_alone: bool,
-    /// It could not change its network, which the next one may have.
+    /// Whether it could not change its network, so that the next container may reuse that.
     pub(super) keeps_network: bool,
-    /// Its network where the agent is not root; `None`: the machine's.
+    /// Its network on an agent that is not root; `None`: the host's.
     pub(super) apart: Option<Apart>,
     /// Its shared volumes, until the launcher has them.
     pub(super) volumes: Opened,
 }
 
 impl Provisioner {
-    /// Opens what an earlier run left, of which that of `live` containers stays. Blocks.
+    /// Opens the state that an earlier run left, and keeps that of the `live` containers. Blocks.
     ///
     /// # Errors
-    /// What the system says.
+    /// An I/O error.
     pub(crate) fn open(
         work_dir: &Path,
         (settings, unpacker, cluster): (&ProvisionSettings, Unpacker, Option<ClusterSettings>),
@@ -151,7 +151,7 @@ impl Provisioner {
         &self.0.images
     }
 
-    /// What a container of an earlier run was given.
+    /// Recovers what was provided to a container of an earlier run.
     pub(super) async fn recover(&self, container: &ContainerId) -> Option<Provided> {
         let name = container.as_str();
         let image = Provisioned::recover(self.0.images.store(), &self.0.roots.join(name));
@@ -190,7 +190,8 @@ impl Provisioner {
         self.0.opened.get()?.as_ref().ok()
     }
 
-    /// A container is about to be provided for: what it shares with others waits for it.
+    /// Registers a container that is about to be provisioned, so that its shared network stays
+    /// until it has joined.
     pub(super) fn await_container(&self, launch: &Launch) {
         if let Some(executor) = &launch.network.of_executor {
             self.0
@@ -220,10 +221,11 @@ impl Provisioner {
         });
     }
 
-    /// Gives a container what it asks for; the core hears of `news` what is waited for.
+    /// Provides a container's image, network and external volumes. Progress is reported to the core
+    /// through the given channel.
     ///
     /// # Errors
-    /// A sentence.
+    /// The step that failed, with a message.
     pub(super) async fn provide(
         &self,
         launch: &mut Launch,
@@ -399,7 +401,7 @@ impl Provisioner {
         pulled.map_err(|error| ImageProvisionError::Pull(Box::new(error)))
     }
 
-    /// Deletes images that nobody uses where there are too many.
+    /// Deletes unused images if the store exceeds its size limit.
     fn sweep(&self) {
         let (store, max) = (Arc::clone(self.0.images.store()), self.0.images_max);
         if store.used_bytes() > max {
@@ -411,13 +413,13 @@ impl Provisioner {
         }
     }
 
-    /// A container is over: what it had is taken back.
+    /// Releases everything that was provided to a terminated container.
     pub(super) fn take_back(&self, container: &ContainerId, provided: Option<Provided>) {
         let (this, name) = (self.clone(), container.as_str().to_owned());
         let keeps_network = provided.as_ref().is_some_and(|p| p.keeps_network);
         let deserted = self.0.shared.leave(&name);
         let mut cleanups = self.cleanups();
-        // Forgets those that are done.
+        // Drop the cleanups that have finished.
         while cleanups.try_join_next().is_some() {}
         cleanups.spawn(async move {
             match this.0.opened.get() {
@@ -444,7 +446,7 @@ impl Provisioner {
         Some(self.0.volumes.group(run.as_str()))
     }
 
-    /// Starts to carry out an order of the core, which gets the answer in `inputs`.
+    /// Starts a shared volume operation for the core. The result is sent to `inputs`.
     pub(crate) fn change_volumes(
         &self,
         run: ContainerId,
@@ -481,7 +483,8 @@ impl Provisioner {
         cleanups.unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Opens the networks of an earlier run, so that nothing of containers that ended meanwhile stays.
+    /// Opens the networks of an earlier run and cleans up after containers that exited in the
+    /// meantime.
     pub(crate) async fn tidy(&self) {
         for container in self.0.left_mounted.clone() {
             let this = self.clone();
@@ -495,7 +498,7 @@ impl Provisioner {
         }
     }
 
-    /// Leaves nothing on the machine but images, when the agent goes for good.
+    /// Removes everything except images from the machine, when the agent shuts down permanently.
     pub(crate) async fn leave(&self) {
         let cleanups = std::mem::take(&mut *self.cleanups());
         cleanups.join_all().await;
@@ -509,13 +512,13 @@ impl Provisioner {
         self.0.root_removals.clone()
     }
 
-    /// The folder with what a container changed of its image.
+    /// The directory with a container's changes to its image.
     pub(super) fn changes(&self, container: &ContainerId) -> PathBuf {
         self.0.roots.join(container.as_str()).join("upper")
     }
 }
 
-/// Awaits `work`, and meanwhile tells the core its `progress`.
+/// Awaits `work`, and meanwhile reports its `progress` to the core.
 async fn reporting<T>(
     work: impl Future<Output = T>,
     (container, news): (&ContainerId, &mpsc::Sender<Input>),

@@ -1,4 +1,4 @@
-//! What a container is given in the place of a network where the agent is not root.
+//! The substitute for a container network on an agent that is not root.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -14,36 +14,36 @@ use super::error::NetworkProvisionError;
 use super::user::User;
 use crate::core::network::Network;
 
-/// Its name in the container's folder.
+/// The name of the network's record in the container's directory.
 const RECORD: &str = "network";
 
-/// What gives such a network a way out, where it is installed.
+/// The program that gives such a network outbound connectivity, if it is installed.
 const WAY_OUT: &str = "slirp4netns";
 
-/// What that needs.
+/// The device that the program needs.
 const TUN: &str = "/dev/net/tun";
 
-/// Where a container asks it for names.
+/// The address of the program's DNS forwarder inside a container.
 const NAMES: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 3);
 
-/// A network that leads nowhere, and ports of this machine that lead into it.
+/// An unconnected network namespace, and the host ports that are forwarded into it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Apart {
     ports: Vec<PortMapping>,
-    /// The program that gives it a way out.
+    /// The program that gives it outbound connectivity.
     way_out: Option<String>,
 }
 
-/// Whether this agent can have no more than its user may.
+/// Whether this agent runs without root.
 pub(super) fn is_rootless() -> bool {
     !geteuid().is_root()
 }
 
 impl Apart {
-    /// What a container gets that asks for `network`; `None`: the machine's.
+    /// The rootless network for a container that requests `network`; `None`: the host's.
     ///
     /// # Errors
-    /// A sentence.
+    /// A message if the requested network needs root.
     pub(super) fn of(network: &Network) -> Result<Option<Self>, NetworkProvisionError> {
         static SAID: Once = Once::new();
         match &network.own {
@@ -72,7 +72,7 @@ impl Apart {
         }
     }
 
-    /// Whom its programs ask for names; `None`: nobody but the machine's own knows any.
+    /// Its DNS settings; `None` if it has no outbound connectivity.
     pub(super) fn dns(&self) -> Option<Dns> {
         self.way_out.as_ref().map(|_| Dns {
             servers: vec![NAMES.into()],
@@ -80,18 +80,18 @@ impl Apart {
         })
     }
 
-    /// Writes it down for the next run of the agent. Blocks.
+    /// Persists it for the agent's next run. Blocks.
     pub(super) fn write(&self, folder: &Path) -> std::io::Result<()> {
         fs::create_dir_all(folder)?;
         fs::write(folder.join(RECORD), serde_json::to_vec(self)?)
     }
 
-    /// What an earlier run wrote. Blocks.
+    /// Reads the record of an earlier run. Blocks.
     pub(super) fn read(folder: &Path) -> Option<Self> {
         serde_json::from_slice(&fs::read(folder.join(RECORD)).ok()?).ok()
     }
 
-    /// The port of this machine that leads to one of the container's.
+    /// The host port that is forwarded to a TCP port of the container.
     pub(super) fn published(&self, port: u16) -> Option<PortMapping> {
         let leads = |mapping: &&PortMapping| {
             mapping.protocol == Protocol::Tcp && mapping.container_port == port
@@ -100,7 +100,7 @@ impl Apart {
     }
 }
 
-/// What the launcher has to know of a container that `user` runs in.
+/// The launcher's rootless settings for a container that runs as `user`.
 pub(super) fn to_wire(user: &User, apart: Option<&Apart>) -> messages::Rootless {
     let own = (geteuid().as_raw(), nix::unistd::getegid().as_raw());
     let (uid, gid) = user.seems.unwrap_or(own);
@@ -121,7 +121,7 @@ pub(super) fn to_wire(user: &User, apart: Option<&Apart>) -> messages::Rootless 
     }
 }
 
-/// Whether `slirp4netns` could.
+/// Whether the TUN device, which `slirp4netns` needs, can be opened.
 fn may_make_links() -> bool {
     fs::OpenOptions::new()
         .read(true)
@@ -130,7 +130,7 @@ fn may_make_links() -> bool {
         .is_ok()
 }
 
-/// Where a program is that this process would run by its name.
+/// Finds a program in this process's `PATH`.
 fn installed(program: &str) -> Option<String> {
     let path = std::env::var_os("PATH")?;
     let mut places = std::env::split_paths(&path).map(|folder| folder.join(program));

@@ -1,4 +1,4 @@
-//! What is done for a container outside it: its sandbox before, the count of its files after.
+//! A container's sandbox: created before the launch, and summarized after the exit.
 
 pub(crate) mod volumes;
 
@@ -22,10 +22,10 @@ pub(crate) use volumes::{destroy_volume, make_volume};
 /// The most files that a summary lists.
 const FILES_MAX: usize = 100;
 
-/// Makes the sandbox of a launch; its path.
+/// Creates the sandbox of a launch and returns its path.
 ///
 /// # Errors
-/// A sentence.
+/// A message with the path and the cause.
 pub(crate) fn make_sandbox(
     work_dir: &Path,
     launch: &Launch,
@@ -52,7 +52,8 @@ pub(crate) fn make_sandbox(
             }
         }
         if let Owner::Nested { parent, .. } = &launch.sandbox.owner {
-            // Stays the agent's own: no task may put a link where folders are made next.
+            // This directory stays the agent's, so that no task can put a symlink where directories
+            // are created next.
             let executors = runs.join(parent.as_str());
             make_dir(&executors)?;
             make_dir(&executors.join(CONTAINERS))?;
@@ -77,7 +78,7 @@ pub(crate) fn make_sandbox(
         }
         name_latest(&runs, launch.container.as_str())
     };
-    // The collector may take away a folder that is empty just between two steps.
+    // The garbage collector may remove an empty directory between two steps.
     let made = match make() {
         Err(error) if error.kind() == ErrorKind::NotFound => make(),
         other => other,
@@ -91,13 +92,13 @@ pub(crate) fn make_sandbox(
     }
 }
 
-/// The folder of an executor's sandbox that names the sandboxes of its tasks, as Mesos does.
+/// The directory in an executor's sandbox with links to the sandboxes of its tasks, as in Mesos.
 pub(crate) const TASKS: &str = "tasks";
 
-/// The folder of an executor's sandbox that holds them.
+/// The directory in an executor's sandbox that holds its tasks' sandboxes.
 pub(crate) const CONTAINERS: &str = "containers";
 
-/// Makes a folder unless it is there.
+/// Creates a directory unless it exists.
 fn make_dir(folder: &Path) -> io::Result<()> {
     match fs::create_dir(folder) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
@@ -105,7 +106,7 @@ fn make_dir(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// Gives a folder to the user that a container runs as.
+/// Makes the container's user the owner of a directory.
 fn own(folder: &Path, user: &User) -> io::Result<()> {
     if let Some((uid, gid, _)) = &user.switch {
         chown(folder, Some(Uid::from_raw(*uid)), Some(Gid::from_raw(*gid)))?;
@@ -117,7 +118,7 @@ fn name_latest(runs: &Path, run: &str) -> io::Result<()> {
     link_anew(run, &runs.join("latest"))
 }
 
-/// Makes a link, in the place of one that is there.
+/// Creates a symlink, replacing an existing one.
 fn link_anew(target: &str, link: &Path) -> io::Result<()> {
     match symlink(target, link) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
@@ -139,14 +140,14 @@ fn link_volume(volume: &Path, link: &Path) -> io::Result<()> {
     symlink(volume, link)
 }
 
-/// What a task left in its sandbox.
+/// Summarizes the files that a task left in its sandbox.
 pub(crate) fn summary(sandbox: &Path) -> allot::SandboxSummary {
     let mut summary = allot::SandboxSummary::default();
     let Ok(entries) = fs::read_dir(sandbox) else {
         return summary;
     };
     for entry in entries.flatten() {
-        // Links are not followed: what they point to is not the task's.
+        // Symlinks are not followed, because their targets are not the task's.
         let Ok(metadata) = entry.metadata() else {
             continue;
         };
@@ -169,7 +170,8 @@ pub(crate) fn summary(sandbox: &Path) -> allot::SandboxSummary {
             None => summary.files.push(allot::SandboxFile { name, size_bytes }),
         }
         if summary.files.len() > 10_000 {
-            // A task may leave millions; the first that the disk gives must do.
+            // A task may leave millions of files, so use only the first that the directory listing
+            // returns.
             break;
         }
     }
@@ -179,7 +181,7 @@ pub(crate) fn summary(sandbox: &Path) -> allot::SandboxSummary {
     summary
 }
 
-/// Whether nothing can be written any more where the sandbox lies.
+/// Whether the sandbox's file system is out of blocks or inodes.
 pub(crate) fn disk_is_full(sandbox: &Path) -> bool {
     statvfs(sandbox).is_ok_and(|stat| {
         let no_inodes = stat.files() > 0 && stat.files_available() == 0;
@@ -187,7 +189,7 @@ pub(crate) fn disk_is_full(sandbox: &Path) -> bool {
     })
 }
 
-/// Deletes a sandbox and the folders above it that have become empty.
+/// Deletes a sandbox and the parent directories that have become empty.
 pub(crate) fn remove_sandbox(work_dir: &Path, folder: &str) -> io::Result<()> {
     let sandbox = work_dir.join(folder);
     remove_all(&sandbox)?;
@@ -196,7 +198,8 @@ pub(crate) fn remove_sandbox(work_dir: &Path, folder: &str) -> io::Result<()> {
         if fs::metadata(&latest).is_err() {
             let _ = fs::remove_file(&latest);
         }
-        // Up to the task's and the framework's folder; refused where something is left.
+        // Go up to the task's and the framework's directories. Removal fails for one that is not
+        // empty.
         for folder in runs.ancestors().take(4) {
             if fs::remove_dir(folder).is_err() {
                 break;

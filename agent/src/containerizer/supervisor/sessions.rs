@@ -1,4 +1,4 @@
-//! Sessions that the launcher knows of, and who hears of them.
+//! The sessions that the launcher knows, and the receivers of their events.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use tokio::sync::mpsc;
 
 use super::exec::SessionEvent;
 
-/// Sessions that the launcher knows of, by number, and who hears of them.
+/// The event sender of each session that the launcher knows, by session number.
 #[derive(Debug, Default)]
 pub(super) struct OpenSessions {
     n_numbers: u64,
@@ -36,7 +36,7 @@ impl OpenSessions {
         self.by_number.remove(&session);
     }
 
-    /// The launcher is gone, and all of them with it.
+    /// Reports every session as lost, because the launcher is gone.
     pub(super) fn lose(&mut self) {
         for (_, events) in std::mem::take(&mut self.by_number) {
             say_of(&events, SessionEvent::Lost);
@@ -44,7 +44,8 @@ impl OpenSessions {
     }
 }
 
-/// Tells a session's owner, who may be gone. There is always room: few things are ever said.
+/// Sends an event to a session's owner, which may be gone. The queue always has room, because a
+/// session has few events.
 pub(super) fn say_of(events: &mpsc::Sender<SessionEvent>, event: SessionEvent) {
     let _ = events.try_send(event);
 }

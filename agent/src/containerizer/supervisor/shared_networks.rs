@@ -1,4 +1,5 @@
-//! One network for all tasks of a default executor: made for the first, given back after the last.
+//! One network for all tasks of a default executor: created for the first and released after the
+//! last.
 //!
 //! Tasks with a lifecycle also hold it while none of their containers runs.
 
@@ -15,7 +16,7 @@ use tokio::sync::OnceCell;
 use super::error::NetworkProvisionError;
 use crate::core::ContainerId;
 
-/// In a container's folder: the name of the network that it shares.
+/// The file in a container's directory with the name of the network that it shares.
 const RECORD: &str = "shares";
 
 /// Networks that several containers are in, each by the name of their executor's container.
@@ -25,7 +26,7 @@ pub(crate) struct SharedNetworks(Mutex<BTreeMap<String, Shared>>);
 #[derive(Debug, Default)]
 struct Shared {
     members: BTreeSet<String>,
-    /// It stays without members.
+    /// Whether it is kept even without members.
     is_held: bool,
     /// An earlier agent may have attached it.
     is_recovered: bool,
@@ -35,7 +36,7 @@ struct Shared {
 }
 
 impl SharedNetworks {
-    /// What the containers share that an earlier agent left running.
+    /// Recovers the shared networks of the containers that an earlier agent left running.
     pub(super) fn recover(roots: &Path, live: &BTreeSet<String>) -> Self {
         let all = Self::default();
         for container in live {
@@ -63,7 +64,7 @@ impl SharedNetworks {
         self.lock().entry(name.to_owned()).or_default().is_held = true;
     }
 
-    /// Returns the network's name if nobody is left in it.
+    /// Releases the hold on a network. Returns its name if it has no members.
     pub(super) fn release(&self, name: &str) -> Option<String> {
         let mut all = self.lock();
         let shared = all.get_mut(name)?;
@@ -85,7 +86,7 @@ impl SharedNetworks {
         };
         let inode = |file: &File| file.metadata().map(|found| found.ino()).ok();
         let of_host = File::open("/proc/self/ns/net").ok();
-        // The process may have exited just now, and its number may be another's.
+        // The process may have just exited, and its PID may have been reused.
         let namespace = File::open(format!("/proc/{init}/ns/net")).ok();
         let namespace = namespace.filter(|own| inode(own) != of_host.as_ref().and_then(inode));
         shared.found = namespace.map(OwnedFd::from);
@@ -95,7 +96,7 @@ impl SharedNetworks {
         self.lock().keys().cloned().collect()
     }
 
-    /// The network lasts until this container has left it, too.
+    /// Adds a member. The network lasts until this container has left it too.
     pub(super) fn join(&self, name: &str, container: &str) {
         self.lock()
             .entry(name.to_owned())
@@ -104,7 +105,7 @@ impl SharedNetworks {
             .insert(container.to_owned());
     }
 
-    /// The network that a container shares, and how many are in it.
+    /// The network that a container shares, and its number of members.
     pub(super) fn of(&self, container: &str) -> Option<(String, usize)> {
         let all = self.lock();
         let (name, shared) = all
@@ -113,7 +114,7 @@ impl SharedNetworks {
         Some((name.clone(), shared.members.len()))
     }
 
-    /// The network that `request` names, for the member whose folder this is.
+    /// Attaches the member with this directory to the network that `request` names.
     pub(super) async fn attach(
         &self,
         networks: &Networks,
@@ -152,7 +153,7 @@ impl SharedNetworks {
         })
     }
 
-    /// A container has ended; the network's name if nobody is left in it.
+    /// Removes a terminated container. Returns the network's name if it is now unused.
     pub(super) fn leave(&self, container: &str) -> Option<String> {
         let mut deserted = None;
         self.lock().retain(|name, shared| {

@@ -16,7 +16,7 @@ use crate::config::Isolator;
 use crate::core::Launch;
 
 impl Supervisor {
-    /// Fetches files beside the loop; the queue hears of the end.
+    /// Stages a container in a separate task, which sends the result to the command queue.
     pub(super) fn fetch(&self, prepared: Box<Prepared>) {
         let needed = Isolator::FilesystemLinux;
         let in_vain = !is_rootless() && !self.isolation.contains(&needed);
@@ -112,7 +112,7 @@ impl Supervisor {
     }
 }
 
-/// Gives the files that root fetched to the image's main user.
+/// Makes the image's main user the owner of the files that root fetched.
 async fn hand_over(sandbox: &Path, user: &User) -> Result<(), LaunchError> {
     let Some((uid, gid, _)) = user.on_host() else {
         return Ok(());
@@ -123,8 +123,8 @@ async fn hand_over(sandbox: &Path, user: &User) -> Result<(), LaunchError> {
     given.map_err(|error| LaunchError::ChangeOwnerOfFetched { uid, error })
 }
 
-/// Whether a container is to have an image, a network or a name of its own, the cluster's DNS
-/// server, or external or shared volumes.
+/// Whether a container needs an image, its own network or host name, the cluster's DNS server, or
+/// external or shared volumes.
 pub(super) fn is_provisioned(launch: &Launch) -> bool {
     let network = &launch.network;
     let own = launch.uses_shared()

@@ -1,4 +1,4 @@
-//! Our side of a pseudo terminal: bytes typed and bytes written, without blocking the agent.
+//! The agent's side of a pseudo terminal, with non-blocking input and output.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -9,7 +9,7 @@ use tokio::io::unix::AsyncFd;
 use super::super::sys;
 use super::super::sys::WindowSize;
 
-/// How much is read at a time.
+/// The number of bytes read at a time.
 const CHUNK_LEN: usize = 32 * 1024;
 
 /// The master side of a pseudo terminal.
@@ -17,7 +17,7 @@ const CHUNK_LEN: usize = 32 * 1024;
 pub(crate) struct Terminal(AsyncFd<OwnedFd>);
 
 impl Terminal {
-    /// Sets up the new terminal `ours`, or else one of the host; also returns the program's side.
+    /// Sets up the given new terminal, or else one of the host. Also returns the program's side.
     pub(in super::super) fn open(
         ours: Option<OwnedFd>,
         size: WindowSize,
@@ -29,17 +29,17 @@ impl Terminal {
         Ok((Self::of(ours)?, theirs))
     }
 
-    /// One that is open already and does not block.
+    /// Wraps a terminal that is already open and non-blocking.
     pub(in super::super) fn of(ours: OwnedFd) -> io::Result<Self> {
         Ok(Self(sys::watch(ours)?))
     }
 
-    /// The window has this size now; programs in it are told by SIGWINCH.
+    /// Sets the window size. Programs on the terminal receive SIGWINCH.
     pub(crate) fn resize(&self, size: WindowSize) -> io::Result<()> {
         sys::resize_terminal(self.0.get_ref(), size)
     }
 
-    /// Types this; returns once the terminal has taken it.
+    /// Writes input and returns once the terminal has accepted it.
     pub(in super::super) async fn write_all(&self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             let mut guard = self.0.writable().await?;
@@ -54,7 +54,8 @@ impl Terminal {
         Ok(())
     }
 
-    /// What was written, empty once nobody has the terminal open any more.
+    /// Reads pending output without waiting. The result is empty once no process has the terminal
+    /// open.
     pub(in super::super) fn read_now(&self) -> io::Result<Bytes> {
         let mut buffer = vec![0; CHUNK_LEN];
         match rustix::io::read(self.0.get_ref(), &mut buffer[..]) {
@@ -67,7 +68,7 @@ impl Terminal {
         }
     }
 
-    /// What was written next, empty once nobody has the terminal open any more.
+    /// Waits for the next output. The result is empty once no process has the terminal open.
     pub(in super::super) async fn read(&self) -> io::Result<Bytes> {
         loop {
             let mut guard = self.0.readable().await?;

@@ -15,25 +15,26 @@ use crate::fetcher::Switch;
 /// In the work directory: `passwd` and `group` for each dynamic account.
 pub(super) const ACCOUNTS: &str = "accounts";
 
-/// A user as tasks need it.
+/// The user that a task runs as.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct User {
     pub(crate) name: String,
     pub(crate) home: String,
-    /// Set when the task has to change to it. With `id_map`, these are ids inside the container.
+    /// Set if the task must switch to this user. With `id_map`, these are ids inside the container.
     pub(crate) switch: Option<Switch>,
-    /// The user and group that it sees itself as, where it cannot be another user.
+    /// The uid and gid that the task sees, on an agent that cannot switch users.
     pub(crate) seems: Option<(u32, u32)>,
     /// It is a user of an image.
     pub(super) has_image: bool,
     /// Set in an image whose host user is not root.
     pub(super) id_map: Option<IdMap>,
-    /// No user database of the host has it.
+    /// Whether it is a dynamic account, which is in no user database of the host.
     pub(super) is_dynamic: bool,
 }
 
 impl User {
-    /// Who runs in an image: this one of its users, or the agent's own with that one's numbers.
+    /// The user of a program in an image. Without root, this is the agent's own user, which appears
+    /// with the given ids.
     pub(super) fn in_image(
         home: String,
         (uid, gid, groups): Switch,
@@ -50,14 +51,14 @@ impl User {
         }
     }
 
-    /// Looks up who a task runs as. Without `switch_user` or root that is always the agent's own
-    /// user. Blocks.
+    /// Looks up the user that a task runs as. Without `switch_user` or root, that is always the
+    /// agent's own user. Blocks.
     ///
     /// # Errors
-    /// A sentence when there is no such user here.
+    /// A message if the user does not exist on this machine.
     pub(crate) fn find(name: Option<&str>, switch_user: bool) -> Result<Self, HostUserError> {
         let own = geteuid();
-        // Its own number names it where there is no passwd file.
+        // Without a passwd file, the agent's user is named by its uid.
         let is_other = |name: &&str| *name != Self::own().name && *name != own.to_string();
         let Some(name) = name
             .filter(|_| switch_user && own.is_root())
@@ -72,12 +73,14 @@ impl User {
             })
     }
 
-    /// Looks up the host user of a task with an image, which may be in one of Docker's forms:
-    /// `name[:group]` is that account, and `uid[:gid]` needs none. A name that only the image
-    /// knows, such as `postgres`, gets a dynamic account of its own. Blocks.
+    /// Looks up the host user of a task with an image. Blocks.
+    ///
+    /// The name may be in one of Docker's forms: `name[:group]` is that account, and `uid[:gid]`
+    /// needs none. A name that only the image knows, such as `postgres`, gets its own dynamic
+    /// account.
     ///
     /// # Errors
-    /// A sentence when there is no such user here.
+    /// A message if the user does not exist on this machine.
     pub(super) fn find_for_image(
         name: Option<&str>,
         switch_user: bool,
@@ -153,7 +156,7 @@ impl User {
     /// Brings its [`account_files`](Self::account_files) up to date with the host's. Blocks.
     ///
     /// # Errors
-    /// A sentence.
+    /// A message with the directory and the cause.
     pub(super) fn write_account_files(&self, work_dir: &Path) -> Result<(), HostUserError> {
         let (Some(directory), Some((id, ..))) = (self.account_files(work_dir), &self.switch) else {
             return Ok(());

@@ -1,9 +1,10 @@
-//! Hands a persistent volume to the host user of the task that the master gave it to.
+//! Transfers ownership of a persistent volume to the host user of the task that the master assigned
+//! it to.
 //!
 //! `meta/volumes/roles/ROLE/ID` records the last user's ids. When they differ from the next user's,
 //! the volume's files are chowned, unless a container still uses them. A volume without a record
-//! comes from an older version or from root's tasks, whose images used host ids directly.
-//! The records of PATH and MOUNT disks are below `meta/disks`. Shared volumes are [`shared`]'s.
+//! comes from an older version or from root's tasks, whose images used host ids directly. The
+//! records of PATH and MOUNT disks are below `meta/disks`. [`shared`] handles shared volumes.
 
 pub(super) mod shared;
 
@@ -70,7 +71,7 @@ impl Use {
     }
 }
 
-/// Which uids or gids the files of a volume have.
+/// The uids or gids that the files of a volume have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Ids {
     /// The host user's.
@@ -80,8 +81,8 @@ struct Ids {
 }
 
 impl Ids {
-    /// The id that a file gets when the volume passes from `self` to `next`. The results stay as they
-    /// are when this is repeated, so an interrupted change can be run again.
+    /// The id that a file gets when the volume passes from `self` to `next`. The mapping is
+    /// idempotent, so an interrupted change can be run again.
     fn shift(self, next: Self, id: u32) -> u32 {
         if id == self.host || id == next.host {
             return next.host;
@@ -126,7 +127,7 @@ impl VolumeOwners {
     /// Prepares a volume for a container of `user`. Blocks.
     ///
     /// # Errors
-    /// A sentence.
+    /// A message if the volume is sealed or its owner cannot be changed.
     pub(super) fn claim(
         &self,
         used: &Use,
@@ -231,7 +232,7 @@ impl VolumeOwners {
         write(&path, &record, container)
     }
 
-    /// Lets a user reach a volume through a link. Other users of links pass through the same
+    /// Lets a user reach a volume through a symlink. Other users of symlinks traverse the same
     /// directory, so every volume in it is closed to them.
     fn open_passage(&self, volume: &Path, user: (u32, u32)) -> io::Result<()> {
         let role = volume.parent().ok_or(ErrorKind::InvalidInput)?;

@@ -1,7 +1,7 @@
-//! Docker's volume plugins, asked over their sockets to mount external volumes and to let them go.
+//! Calls Docker's volume plugins over their sockets to mount and unmount external volumes.
 //!
-//! What a container may have mounted is written down first, so that the next agent lets go of what
-//! ended meanwhile. Volumes are never removed.
+//! Each mount is recorded before it is requested, so that the next agent can unmount the volumes of
+//! containers that exited in the meantime. Volumes are never removed.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -22,10 +22,10 @@ use crate::core::{Launch, external};
 use crate::fetcher::Switch;
 use crate::provisioning::PluginPlaces;
 
-/// Attaching a disk of a cloud takes up to a minute or so.
+/// Attaching a cloud disk takes up to about a minute.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// An answer holds a path or a sentence.
+/// A response holds only a path or an error message.
 const ANSWER_LEN_MAX: usize = 64 * 1024;
 
 #[derive(Debug)]
@@ -36,7 +36,8 @@ pub(super) struct VolumePlugins {
 }
 
 impl VolumePlugins {
-    /// Has a container's external volumes made and mounted, and gives each its path on the host.
+    /// Creates and mounts a container's external volumes, and replaces each source with its path on
+    /// the host.
     pub(super) async fn mount(
         &self,
         launch: &mut Launch,
@@ -87,7 +88,7 @@ impl VolumePlugins {
         Ok(())
     }
 
-    /// Lets go of a container's volumes. Where a plugin is away, the next agent tries again.
+    /// Unmounts a container's volumes. If a plugin is unreachable, the next agent retries.
     pub(super) async fn unmount(&self, container: &str) {
         let record = self.records.join(container);
         let Ok(bytes) = fs::read(&record) else {

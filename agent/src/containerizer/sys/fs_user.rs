@@ -1,4 +1,4 @@
-//! Temporary changes of the user as whom one thread accesses files.
+//! Temporarily changes the user as which one thread accesses files.
 
 use std::ffi::c_ulong;
 
@@ -70,7 +70,7 @@ impl Restore {
 impl Drop for Restore {
     fn drop(&mut self) {
         if act_as(self.uid, self.gid, &self.groups).is_err() {
-            // The thread would go on to work for others with this user's permissions.
+            // The thread would otherwise do other work with this user's permissions.
             std::process::abort();
         }
         let _ = prctl::set_dumpable(self.dumpable);

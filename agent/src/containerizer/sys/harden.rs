@@ -1,5 +1,5 @@
-//! What a task loses right before its program runs: capabilities, privileges to gain, system
-//! calls. Called between clone and exec: bare system calls, nothing allocated.
+//! The restrictions applied to a task just before its program runs: capabilities, `no_new_privs`
+//! and seccomp. Called between clone and exec, so it uses raw system calls and does not allocate.
 
 use std::ffi::c_ulong;
 use std::rc::Rc;
@@ -18,10 +18,10 @@ pub(in super::super) struct Instruction {
     pub(in super::super) k: u32,
 }
 
-/// What is taken from a task.
+/// The restrictions for one task.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(in super::super) struct Hardening {
-    /// `/sys` cannot be written, its control groups above all.
+    /// Whether `/sys`, and especially its cgroups, is read-only.
     pub(in super::super) sys_read_only: bool,
     /// It sees its own cgroups as the roots of their hierarchies.
     pub(in super::super) cgroup_namespace: bool,
@@ -41,19 +41,19 @@ impl Hardening {
     }
 }
 
-/// Capabilities of a task, one bit each by Linux' numbers.
+/// The capabilities of a task, one bit each by their Linux numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in super::super) struct Capabilities {
-    /// What it may ever gain.
+    /// The capabilities that it may ever gain.
     pub(in super::super) bounding: u64,
-    /// What it starts with.
+    /// Its initial capabilities.
     pub(in super::super) effective: u64,
     /// Whether it keeps them across exec although it is not root, or although root would get all
     /// of `bounding`.
     pub(in super::super) ambient: bool,
     /// The highest capability of this kernel.
     pub(in super::super) last: u32,
-    /// What bounded this process so far.
+    /// The current bounding set of this process.
     pub(in super::super) inherited: u64,
 }
 
@@ -101,10 +101,10 @@ pub(in super::super) fn make_sys_read_only() -> Result<(), Errno> {
     .map(drop)
 }
 
-/// As the C library counts limits.
+/// The C library's type for an rlimit resource.
 #[cfg(target_env = "gnu")]
 pub(in super::super) type RlimitKind = libc::__rlimit_resource_t;
-/// As the C library counts limits.
+/// The C library's type for an rlimit resource.
 #[cfg(not(target_env = "gnu"))]
 pub(in super::super) type RlimitKind = libc::c_int;
 
@@ -120,7 +120,8 @@ pub(super) fn set_rlimit(kind: RlimitKind, soft: u64, hard: u64) -> Result<(), E
 }
 
 impl Capabilities {
-    /// Before the user changes: bounds what can be gained, and arranges to keep what must stay.
+    /// Reduces the bounding set and arranges to keep the ambient capabilities. Call it before
+    /// changing the user.
     pub(in super::super) fn bound(&self) -> Result<(), Errno> {
         if self.ambient {
             prctl(libc::PR_SET_SECUREBITS, SECBIT_NOROOT, 0)?;
@@ -134,8 +135,8 @@ impl Capabilities {
         Ok(())
     }
 
-    /// After it changed: the sets themselves. A user who is not root has lost everything by then
-    /// unless it is kept.
+    /// Sets the capability sets. Call it after changing the user: a non-root user has lost all
+    /// capabilities by then unless they were kept.
     #[expect(unsafe_code, reason = "capset has no safe wrapper")]
     pub(super) fn settle(&self, root: bool) -> Result<(), Errno> {
         if !root && !self.ambient {
@@ -170,12 +171,12 @@ impl Capabilities {
     }
 }
 
-/// No program that this process runs gives it more rights than it has.
+/// Sets `no_new_privs`, so that executing a program cannot grant this process more privileges.
 pub(super) fn forbid_new_privileges() -> Result<(), Errno> {
     prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0)
 }
 
-/// Installs a system call filter for good; needs `CAP_SYS_ADMIN` or [`forbid_new_privileges`].
+/// Installs a system call filter permanently; needs `CAP_SYS_ADMIN` or [`forbid_new_privileges`].
 #[expect(unsafe_code, reason = "seccomp has no safe wrapper")]
 pub(in super::super) fn install_filter(filter: &[Instruction]) -> Result<(), Errno> {
     let program = libc::sock_fprog {
@@ -195,7 +196,8 @@ pub(in super::super) fn install_filter(filter: &[Instruction]) -> Result<(), Err
     .map(drop)
 }
 
-/// Whether this process may do what `linux/nnp` and `linux/seccomp` need; for a trial in a fork.
+/// Checks whether this process can do what `linux/nnp` and `linux/seccomp` need. Call it in a
+/// disposable fork.
 pub(in super::super) fn try_filter(filter: Option<&[Instruction]>) -> Result<(), Errno> {
     forbid_new_privileges()?;
     filter.map_or(Ok(()), install_filter)

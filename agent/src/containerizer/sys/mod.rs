@@ -1,12 +1,13 @@
-//! The few system calls that safe wrappers do not offer; all `unsafe` code of the agent is here,
-//! in `spawn`, which starts a task, `harden`, which takes powers from it, `mounts` and `pidfd`.
-//! `terminal`: pseudo terminals. `fs_user`: file access as another user. `image_path`: an
-//! image opened as its user. `startup`: redirections and other steps before a task's program.
-//! `wrapper`: this program as the first one of a task.
+//! The few system calls that have no safe wrappers.
 //!
-//! What makes the blocks sound is said beside each. Two facts hold for all of them: the launcher
-//! and every container init have exactly one thread, so no lock can be held by somebody else at
-//! a fork, and every pointer handed to the kernel points into memory that outlives the call.
+//! All `unsafe` code of the agent is here and in `spawn`, which starts a task, `harden`, which
+//! drops its privileges, `mounts` and `pidfd`. `terminal`: pseudo terminals. `fs_user`: file access
+//! as another user. `image_path`: an image opened as its user. `startup`: redirections and other
+//! steps before a task's program. `wrapper`: this program as a task's first program.
+//!
+//! Each unsafe block has its own safety comment. Two facts hold for all of them. The launcher and
+//! every container init have exactly one thread, so no other thread can hold a lock at a fork.
+//! Every pointer passed to the kernel points into memory that outlives the call.
 
 use std::ffi::c_int;
 use std::io;
@@ -53,16 +54,16 @@ pub(super) use wrapper::{OwnProgram, Wrapper};
 pub(super) fn adopt_fd(fd: RawFd) -> Result<OwnedFd, Errno> {
     // SAFETY: fcntl(F_GETFD) only looks the number up.
     Errno::result(unsafe { libc::fcntl(fd, libc::F_GETFD) })?;
-    // SAFETY: it is open, and nothing else in this process knows the number: it was named by
-    // whoever executed us, for us alone.
+    // SAFETY: the descriptor is open, and nothing else in this process knows its number: the parent
+    // process passed it for this purpose only.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
 /// Borrows a descriptor that the caller knows to be open for as long as the process lives.
 #[expect(unsafe_code, reason = "report pipe and journal have fixed numbers")]
 pub(super) fn borrow_fd(fd: RawFd) -> BorrowedFd<'static> {
-    // SAFETY: only called with the standard streams and the numbers that the launcher parked the
-    // report pipe and the journal on, which are never closed.
+    // SAFETY: only called with the standard streams and the fixed descriptors of the report pipe
+    // and the journal, which are never closed.
     unsafe { BorrowedFd::borrow_raw(fd) }
 }
 
@@ -88,7 +89,7 @@ pub(super) fn park_fd(fd: OwnedFd, to: RawFd) -> Result<(), Errno> {
 pub(super) fn dup_above(fd: BorrowedFd<'_>, least: RawFd) -> Result<OwnedFd, Errno> {
     // SAFETY: fcntl(F_DUPFD_CLOEXEC) has no memory arguments.
     let copy = Errno::result(unsafe { libc::fcntl(fd.as_raw_fd(), libc::F_DUPFD_CLOEXEC, least) })?;
-    // SAFETY: the kernel just made it for us.
+    // SAFETY: the kernel just created the descriptor, so nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(copy) })
 }
 
@@ -100,11 +101,11 @@ pub(super) fn close_from(first: RawFd) {
     unsafe { libc::syscall(libc::SYS_close_range, first, c_int::MAX, 0) };
 }
 
-/// Lets the runtime tell when a descriptor can be read or written.
+/// Registers a descriptor with the runtime for readiness events.
 #[expect(unsafe_code, reason = "the runtime cannot know who closes the number")]
 pub(super) fn watch(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
-    // SAFETY: an `OwnedFd` names the same open file for as long as it lives, and the runtime lets
-    // go of it before it is dropped.
+    // SAFETY: an `OwnedFd` refers to the same open file for as long as it lives, and the runtime
+    // deregisters it before it is dropped.
     Ok(unsafe { AsyncFd::register(fd) }?)
 }
 
@@ -124,16 +125,17 @@ pub(super) fn close_all_but(mut kept: Vec<RawFd>) {
     close_from(first);
 }
 
-/// Gives every signal its default action again: one that whoever started this process ignores,
-/// and SIGPIPE, which Rust ignores, would stay ignored in every task.
+/// Resets every signal to its default action. Signals that the parent process ignores, and SIGPIPE,
+/// which Rust ignores, would otherwise stay ignored in every task.
 ///
-/// Only for a process that blocks all signals, as the launcher does: nothing can arrive.
+/// Call it only in a process that blocks all signals, as the launcher does, so that none can
+/// arrive.
 #[expect(
     unsafe_code,
     reason = "sigaction has no safe wrapper for all numbers at once"
 )]
 pub(super) fn default_signals() {
-    // Numbers that are no signal, or cannot be changed, are refused, harmlessly.
+    // Invalid signal numbers and signals that cannot be changed fail harmlessly.
     for signal in 1..=64 {
         // The C library refuses 32 and 33, which its `posix_spawn` leaves ignored.
         let (default, mask_len) = ([0_u64; 4], size_of::<u64>());
@@ -158,7 +160,7 @@ pub(super) enum Fork {
     Child,
 }
 
-/// Forks, the child in new namespaces as `namespaces` says.
+/// Forks, with the child in the new `namespaces`.
 #[expect(unsafe_code, reason = "fork and clone have no safe wrapper")]
 pub(super) fn fork_into(namespaces: CloneFlags) -> Result<Fork, Errno> {
     let pid = if namespaces.is_empty() {
@@ -181,14 +183,15 @@ pub(super) fn fork_into(namespaces: CloneFlags) -> Result<Fork, Errno> {
     }
 }
 
-/// Sends a signal by its number: those of real time have no name. To a child that is not reaped.
+/// Sends a signal by number, because real-time signals have no name. The child must not have been
+/// reaped.
 #[expect(unsafe_code, reason = "nix knows named signals alone")]
 pub(super) fn kill_number(child: Pid, signal: c_int) {
     // SAFETY: the call has no memory arguments.
     let _ = unsafe { libc::kill(child.as_raw(), signal) };
 }
 
-/// Ends this process at once, running nothing.
+/// Exits this process immediately, without running destructors or exit handlers.
 #[expect(
     unsafe_code,
     reason = "a forked child must not run the parent's exit handlers"
@@ -198,7 +201,7 @@ pub(super) fn exit_now(status: c_int) -> ! {
     unsafe { libc::_exit(status) }
 }
 
-/// A child that ended, and what it and its reaped descendants used.
+/// An exited child, with the resource usage of it and its reaped descendants.
 #[derive(Debug)]
 pub(super) struct Reaped {
     pub(super) pid: Pid,
@@ -230,7 +233,7 @@ impl Usage {
         }
     }
 
-    /// What another process used beside this.
+    /// Adds the usage of another process.
     pub(super) fn add(&mut self, other: &Self) {
         self.user += other.user;
         self.system += other.system;
@@ -245,7 +248,8 @@ pub(super) enum Wait {
     Poll,
 }
 
-/// Reaps one ended child; `None` when there is none now, `ECHILD` when there are no children.
+/// Reaps one exited child. Returns `None` if none has exited yet, and `ECHILD` if there are no
+/// children.
 #[expect(unsafe_code, reason = "wait4 has no safe wrapper")]
 pub(super) fn reap(wait: Wait) -> Result<Option<Reaped>, Errno> {
     let options = match wait {
@@ -271,8 +275,8 @@ pub(super) fn reap(wait: Wait) -> Result<Option<Reaped>, Errno> {
     }))
 }
 
-/// Waits for one of the blocked signals of `set`; also says who sent it (0: from outside this
-/// pid namespace, or the kernel).
+/// Waits for one of the blocked signals in `set`. Also returns the sender's PID (0: outside this
+/// PID namespace, or the kernel).
 #[expect(unsafe_code, reason = "sigwaitinfo has no safe wrapper")]
 pub(super) fn wait_signal(set: &SigSet) -> Result<(c_int, libc::pid_t), Errno> {
     // SAFETY: a zeroed siginfo_t is a valid one; both pointers outlive the call.
@@ -285,17 +289,17 @@ pub(super) fn wait_signal(set: &SigSet) -> Result<(c_int, libc::pid_t), Errno> {
     Ok((signal, unsafe { info.si_pid() }))
 }
 
-/// Makes this thread, and no other, touch files as another user; for good.
+/// Makes only this thread access files as another user. The change is not undone automatically.
 ///
 /// # Errors
-/// `EPERM` when this process may not.
+/// `EPERM` if this process may not change its user.
 #[expect(
     unsafe_code,
     reason = "the safe wrappers change every thread of the process"
 )]
 pub(crate) fn act_as(uid: u32, gid: u32, groups: &[u32]) -> Result<(), Errno> {
-    // SAFETY: the bare calls change the calling thread only; the pointer is to a live slice. The
-    // caller lets the thread end or changes it back, so nobody else meets its credentials.
+    // SAFETY: the raw calls change the calling thread only; the pointer is to a live slice. The
+    // caller ends the thread or changes it back, so no other work runs with these credentials.
     unsafe {
         Errno::result(libc::syscall(
             libc::SYS_setgroups,
@@ -304,7 +308,7 @@ pub(crate) fn act_as(uid: u32, gid: u32, groups: &[u32]) -> Result<(), Errno> {
         ))?;
         libc::syscall(libc::SYS_setfsgid, gid);
         libc::syscall(libc::SYS_setfsuid, uid);
-        // They return the former id; asking again tells whether the change took place.
+        // The calls return the previous id, so a second call shows whether the change succeeded.
         let (now_gid, now_uid) = (
             libc::syscall(libc::SYS_setfsgid, u32::MAX),
             libc::syscall(libc::SYS_setfsuid, u32::MAX),

@@ -1,5 +1,5 @@
-//! The kernel's newer mount calls, which take descriptors instead of paths: what was looked up
-//! and checked is what gets mounted, however names change meanwhile.
+//! The kernel's newer mount calls, which take descriptors instead of paths. So the object that was
+//! looked up and checked is the one that is mounted, even if paths change meanwhile.
 
 use std::ffi::{CStr, c_int};
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
@@ -16,14 +16,14 @@ const NO_DEVICES: u64 = 0x4;
 /// `MOUNT_ATTR_IDMAP`.
 const ID_MAPPED: u64 = 0x10_0000;
 
-/// What a mount refuses.
+/// The restrictions of a mount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in super::super) enum Refuses {
-    /// Changes.
+    /// The mount is read-only.
     Writes,
-    /// Set-user-id programs and device files to work.
+    /// Set-user-id programs and device files have no effect.
     Powers,
-    /// All of these.
+    /// Both restrictions.
     WritesAndPowers,
 }
 
@@ -53,10 +53,10 @@ impl MountAttr {
     }
 }
 
-/// A copy of the mounts at and below `place`, attached nowhere yet.
+/// A detached copy of the mounts at and below `place`.
 ///
 /// # Errors
-/// `EPERM` without rights, `ENOSYS` before Linux 5.2.
+/// `EPERM` without privileges, `ENOSYS` before Linux 5.2.
 #[expect(unsafe_code, reason = "open_tree has no safe wrapper")]
 pub(in super::super) fn clone_tree(place: BorrowedFd<'_>) -> Result<OwnedFd, Errno> {
     let flags = libc::OPEN_TREE_CLONE
@@ -67,11 +67,11 @@ pub(in super::super) fn clone_tree(place: BorrowedFd<'_>) -> Result<OwnedFd, Err
         libc::syscall(libc::SYS_open_tree, place.as_raw_fd(), c"".as_ptr(), flags)
     })?;
     let fd = c_int::try_from(fd).map_err(|_| Errno::EBADF)?;
-    // SAFETY: the kernel just made it for us.
+    // SAFETY: the kernel just created the descriptor, so nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
-/// Makes a tree of mounts refuse something, all mounts below it too.
+/// Applies a restriction to a mount and all mounts below it.
 pub(in super::super) fn restrict(tree: BorrowedFd<'_>, refuses: Refuses) -> Result<(), Errno> {
     set_attributes(tree, MountAttr::new(refuses))
 }
@@ -122,7 +122,7 @@ fn set_attributes(tree: BorrowedFd<'_>, attr: MountAttr) -> Result<(), Errno> {
     .map(drop)
 }
 
-/// The same for whatever is mounted at `path`, alone.
+/// Applies a restriction to the mount at `path` only.
 #[expect(unsafe_code, reason = "mount_setattr has no safe wrapper")]
 pub(in super::super) fn restrict_path(path: &CStr, refuses: Refuses) -> Result<(), Errno> {
     let attr = MountAttr::new(refuses);

@@ -1,5 +1,5 @@
-//! Processes that are not our children, held by descriptor so that their numbers cannot be
-//! mistaken; and the clock by which the kernel dates processes.
+//! Pidfds for processes that are not children of this one, which guard against PID reuse; and the
+//! clock by which the kernel dates processes.
 
 use std::ffi::c_int;
 use std::fs;
@@ -10,7 +10,7 @@ use nix::errno::Errno;
 use nix::sys::signal::Signal;
 use nix::unistd::{SysconfVar, sysconf};
 
-/// Time since the machine was started, sleep included.
+/// The time since boot, including suspension.
 #[expect(unsafe_code, reason = "clock_gettime fills a C struct")]
 pub(in super::super) fn since_boot() -> Duration {
     let mut time = libc::timespec {
@@ -23,13 +23,13 @@ pub(in super::super) fn since_boot() -> Duration {
         + Duration::from_nanos(u64::try_from(time.tv_nsec).unwrap_or(0))
 }
 
-/// A handle on the process of this number; readable once it has ended.
+/// A pidfd for the process with this PID. It becomes readable once the process has exited.
 #[expect(unsafe_code, reason = "pidfd_open has no safe wrapper")]
 pub(in super::super) fn pidfd_open(pid: i32) -> Result<OwnedFd, Errno> {
     // SAFETY: the call has no memory arguments. Such descriptors are closed on exec.
     let fd = Errno::result(unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) })?;
     let fd = c_int::try_from(fd).map_err(|_| Errno::EBADF)?;
-    // SAFETY: the kernel just made it for us.
+    // SAFETY: the kernel just created the descriptor, so nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
@@ -49,7 +49,7 @@ pub(in super::super) fn pidfd_kill(process: BorrowedFd<'_>, signal: Signal) -> R
     Errno::result(sent).map(drop)
 }
 
-/// Whether the process of this number was there already at `instant`, by [`since_boot`].
+/// Whether the process with this PID had already started at `instant`, measured by [`since_boot`].
 pub(in super::super) fn began_by(pid: i32, instant: Duration) -> bool {
     let Ok(stat) = fs::read_to_string(format!("/proc/{pid}/stat")) else {
         return false;
@@ -57,23 +57,24 @@ pub(in super::super) fn began_by(pid: i32, instant: Duration) -> bool {
     let Ok(Some(ticks_per_second)) = sysconf(SysconfVar::CLK_TCK) else {
         return false;
     };
-    // The name in parentheses may hold anything; the state, field 3, follows the last one.
+    // The name in parentheses may contain any character. The state, field 3, follows the last
+    // parenthesis.
     let start = stat
         .rsplit_once(')')
         .and_then(|(_, rest)| rest.split_ascii_whitespace().nth(19)?.parse::<u64>().ok());
     let ticks_per_second = u64::try_from(ticks_per_second).unwrap_or(100).max(1);
     start.is_some_and(|ticks| {
-        // The kernel rounds down to ticks, and so must what it is compared with.
+        // The kernel rounds down to ticks, so the compared instant must be rounded down too.
         let at = instant.as_nanos() * u128::from(ticks_per_second) / 1_000_000_000;
         u128::from(ticks) <= at
     })
 }
 
-/// A copy of the descriptor that another process has under this number.
+/// Duplicates a descriptor of another process.
 ///
 /// # Errors
-/// `EBADF` when it has none, `EPERM` when this process may not look into that one, `ENOSYS` before
-/// Linux 5.6.
+/// `EBADF` if it has no such descriptor, `EPERM` if this process may not inspect it, `ENOSYS`
+/// before Linux 5.6.
 #[expect(unsafe_code, reason = "pidfd_getfd has no safe wrapper")]
 pub(in super::super) fn pidfd_getfd(
     process: BorrowedFd<'_>,
@@ -84,6 +85,6 @@ pub(in super::super) fn pidfd_getfd(
         libc::syscall(libc::SYS_pidfd_getfd, process.as_raw_fd(), number, 0)
     })?;
     let fd = c_int::try_from(fd).map_err(|_| Errno::EBADF)?;
-    // SAFETY: the kernel just made it for us.
+    // SAFETY: the kernel just created the descriptor, so nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }

@@ -99,7 +99,7 @@ pub(in super::super) struct Credentials {
 pub(in super::super) enum Entrance {
     /// Opened by the child.
     Path(CString),
-    /// Open already: where the child is, control groups cannot be opened for writing any more.
+    /// Opened in advance, because the child can no longer open cgroup files for writing.
     Open(OwnedFd),
 }
 
@@ -113,24 +113,24 @@ impl Entrance {
     }
 }
 
-/// What a program finds as its standard streams.
+/// A program's standard streams.
 #[derive(Debug, Clone, Copy)]
 pub(in super::super) enum Streams {
-    /// Nothing to read, and these descriptors.
+    /// These descriptors as stdout and stderr. Stdin is empty unless the plan names a file.
     Outputs([c_int; 2]),
-    /// These three.
+    /// These descriptors as stdin, stdout and stderr.
     All([c_int; 3]),
-    /// This terminal, which also controls it.
+    /// This terminal, which also becomes the controlling terminal.
     Terminal(c_int),
 }
 
-/// Everything the start of a task needs, laid out before the fork so that nothing is allocated
-/// after it.
+/// Everything needed to start a task, prepared before the fork so that nothing is allocated after
+/// it.
 #[derive(Debug)]
 pub(in super::super) struct TaskPlan {
     cgroups: Vec<Entrance>,
     directory: CString,
-    /// Where it starts, if elsewhere.
+    /// The working directory, if it is not the sandbox.
     working_dir: Option<CString>,
     /// Paths to try in turn, as `execvp` would.
     programs: Vec<CString>,
@@ -138,10 +138,10 @@ pub(in super::super) struct TaskPlan {
     env: Vec<CString>,
     credentials: Option<Credentials>,
     open_files: (u64, u64),
-    /// Die with the container's init (where no pid namespace sees to it).
+    /// Whether to die with the container's init. Needed if no PID namespace ensures that.
     die_with_init: bool,
     hardening: Hardening,
-    /// The file of the sandbox that it reads where it is given nothing else; `None`: nothing.
+    /// The sandbox file to use as stdin if no other is given; `None`: empty input.
     stdin: Option<CString>,
     /// Entered if [`Credentials::inside`] is set.
     user_namespace: Option<OwnedFd>,
@@ -152,7 +152,7 @@ pub(in super::super) struct TaskPlan {
     wrapper: Option<Wrapper>,
 }
 
-/// A list of C strings as the kernel wants it: pointers with a null at the end.
+/// A null-terminated array of pointers to C strings, as the kernel expects.
 fn pointers<'a>(texts: impl IntoIterator<Item = &'a CString>) -> Vec<Cell<*const c_char>> {
     texts
         .into_iter()
@@ -194,17 +194,17 @@ impl TaskPlan {
         }
     }
 
-    /// The same with a file of the sandbox as its standard input.
+    /// Sets a file of the sandbox as standard input.
     pub(in super::super) fn reading(self, stdin: Option<CString>) -> Self {
         Self { stdin, ..self }
     }
 
-    /// The same with steps before its program.
+    /// Sets the steps that run before the program.
     pub(in super::super) fn starting_with(self, startup: Option<Box<Startup>>) -> Self {
         Self { startup, ..self }
     }
 
-    /// The same with a wrapper, whose arguments and environment replace the task's.
+    /// Sets a wrapper, whose arguments and environment replace the task's.
     pub(in super::super) fn wrapped(
         self,
         wrapper: Wrapper,
@@ -224,7 +224,7 @@ impl TaskPlan {
         self.wrapper.as_ref()
     }
 
-    /// The same with the container's user namespace.
+    /// Sets the container's user namespace.
     pub(in super::super) fn entering(self, user_namespace: Option<OwnedFd>) -> Self {
         Self {
             user_namespace,
@@ -232,7 +232,8 @@ impl TaskPlan {
         }
     }
 
-    /// The same for a sandbox inside another, whose task may have replaced it with a link.
+    /// Forbids symlinks in the sandbox's path. For a sandbox inside another, whose task may have
+    /// replaced it with a symlink.
     pub(in super::super) fn refusing_links(self, refuses_links: bool) -> Self {
         Self {
             refuses_links,
@@ -245,12 +246,12 @@ impl TaskPlan {
         &self.directory
     }
 
-    /// What it loses right before it runs.
+    /// The restrictions applied just before it runs.
     pub(in super::super) const fn hardening(&self) -> &Hardening {
         &self.hardening
     }
 
-    /// The user and group that it runs as, where it is not ours.
+    /// The user and group that it runs as, if they differ from this process's.
     pub(in super::super) fn owner(&self) -> Option<(u32, u32)> {
         self.credentials.as_ref().map(|user| (user.uid, user.gid))
     }
@@ -288,13 +289,13 @@ impl ChildStack {
     }
 }
 
-/// What the child between clone and exec reads, and where it leaves its failure.
+/// The data that the child reads between clone and exec, and the slot for its failure.
 struct Handover<'a> {
     plan: &'a TaskPlan,
     streams: Streams,
     argv: &'a [Cell<*const c_char>],
-    /// The same after `/bin/sh`, for scripts without a first line that names an interpreter.
-    /// Its slot 1 is filled in with the program.
+    /// The arguments for `/bin/sh`, for scripts without a `#!` line. Slot 1 is filled in with the
+    /// program.
     shell_argv: &'a [Cell<*const c_char>],
     env: &'a [Cell<*const c_char>],
     /// A child with borrowed memory sets it to ask for its own.
@@ -410,7 +411,7 @@ fn become_task(handover: &Handover<'_>) -> Stage {
     {
         return Stage::Cgroup;
     }
-    // Not before: the groups are entered through `/sys`.
+    // This must follow joining the cgroups, which happens through `/sys`.
     if hardening.sys_read_only && harden::make_sys_read_only().is_err() {
         return Stage::Sys;
     }
@@ -519,7 +520,7 @@ fn become_task(handover: &Handover<'_>) -> Stage {
             c_int::MAX,
             libc::CLOSE_RANGE_CLOEXEC,
         );
-        // The launcher gave every signal its default action, once for all tasks.
+        // The launcher has reset every signal to its default action, once for all tasks.
         let mut none: libc::sigset_t = std::mem::zeroed();
         libc::sigemptyset(&raw mut none);
         libc::sigprocmask(libc::SIG_SETMASK, &raw const none, std::ptr::null_mut());
@@ -580,7 +581,7 @@ fn enter_sandbox(plan: &TaskPlan) -> bool {
         .is_ok()
 }
 
-/// Makes stdin what it is to be; false with `errno` set when that fails.
+/// Redirects stdin. Returns false with `errno` set on failure.
 #[expect(
     unsafe_code,
     reason = "between clone and exec only bare system calls are safe"
@@ -589,8 +590,8 @@ fn direct_input(handover: &Handover<'_>) -> bool {
     // SAFETY (all blocks of this function): as in `become_task`.
     match handover.streams {
         Streams::Outputs(_) => unsafe {
-            // No link is followed, for it could lead to what the task may not read, and no pipe is
-            // waited for.
+            // Do not follow a symlink, which could lead to a file that the task may not read, and
+            // do not block on a pipe.
             let (path, flags) = match &handover.plan.stdin {
                 Some(name) => (name.as_ptr(), libc::O_NOFOLLOW | libc::O_NONBLOCK),
                 None => (c"/dev/null".as_ptr(), 0),
@@ -606,7 +607,7 @@ fn direct_input(handover: &Handover<'_>) -> bool {
     }
 }
 
-/// Makes stdout and stderr what they are to be; false with `errno` set when that fails.
+/// Redirects stdout and stderr. Returns false with `errno` set on failure.
 #[expect(
     unsafe_code,
     reason = "between clone and exec only bare system calls are safe"
@@ -646,7 +647,8 @@ fn execute(handover: &Handover<'_>, programs: &[CString]) {
         };
         match Errno::last_raw() {
             libc::ENOENT | libc::ENOTDIR => {}
-            // Seen but not allowed: a later directory may hold another, else this is the reason.
+            // Found but not permitted. A later directory may have another; otherwise this is the
+            // error.
             libc::EACCES => telling = libc::EACCES,
             libc::ENOEXEC if handover.plan.startup.is_some() && startup::is_binary(program) => {
                 return Errno::ENOEXEC.set();

@@ -64,21 +64,21 @@ struct Link {
     variable: (usize, CString),
 }
 
-/// Whose memory the process has.
+/// Whether the process shares its init's memory or has its own copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Memory {
     Borrowed,
     Own,
 }
 
-/// The steps are done, and the process is in its working directory.
+/// The state after the steps are done, when the process is in its working directory.
 #[derive(Debug)]
 pub(super) struct Done<'a> {
     startup: &'a Startup,
     sandbox: Option<OwnedFd>,
     /// An entry of the environment to replace.
     pub(super) variable: Option<&'a (usize, CString)>,
-    /// What to execute instead of searching for the program.
+    /// The program to execute instead of searching for one.
     pub(super) local_program: Option<&'a CString>,
 }
 
@@ -92,7 +92,7 @@ fn split(path: &str) -> (&str, &str) {
 }
 
 impl Startup {
-    /// Lays out the steps for a task with this sandbox, program and environment.
+    /// Prepares the steps for a task with this sandbox, program and environment.
     pub(in super::super) fn new(
         asked: &allot::Startup,
         stderr_to_stdout: bool,
@@ -147,7 +147,7 @@ impl Startup {
         // The task's paths could reach the init's descriptors through `/proc/self/fd`.
         close_from(3);
         if memory == Memory::Own {
-            // It is a copy of the init's until the program runs, which resets this.
+            // The memory is a copy of the init's until exec, which resets this flag.
             let _ = prctl::set_dumpable(false);
         }
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
@@ -288,7 +288,7 @@ impl Done<'_> {
         self.exit("directory", directory, errno)
     }
 
-    /// Exits because `step` failed on `path`. The errno says whether `probed` exists.
+    /// Exits because `step` failed on `path`. The errno shows whether `probed` exists.
     fn fail(&self, step: &str, path: &CStr, probed: &CStr) -> ! {
         self.exit(step, path, reason(probed))
     }

@@ -1,7 +1,7 @@
-//! Pseudo terminals: one side is a program's, the other ours.
+//! Pseudo terminals, each with a master side and a side for the program.
 //!
-//! That of a session is opened by the agent, that of a task by its init, which keeps it while no
-//! agent is there.
+//! The agent opens a session's terminal. A task's init opens the task's terminal and keeps it while
+//! no agent is running.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -20,14 +20,14 @@ pub(crate) struct WindowSize {
     pub(crate) columns: u16,
 }
 
-/// Our side, which does not block, and the program's.
+/// Opens a terminal. Returns the non-blocking master side and the program's side.
 pub(in super::super) fn open_terminal(size: WindowSize) -> io::Result<(OwnedFd, OwnedFd)> {
     let ours = openpt(FLAGS)?;
     let theirs = program_side(&ours, size)?;
     Ok((ours, theirs))
 }
 
-/// Opens the program's side of a new terminal, and makes our side non-blocking.
+/// Opens the program's side of a new terminal, and makes the master side non-blocking.
 pub(in super::super) fn program_side(ours: &OwnedFd, size: WindowSize) -> io::Result<OwnedFd> {
     unlockpt(ours)?;
     let theirs = ioctl_tiocgptpeer(ours, FLAGS)?;
@@ -36,12 +36,12 @@ pub(in super::super) fn program_side(ours: &OwnedFd, size: WindowSize) -> io::Re
     Ok(theirs)
 }
 
-/// Whether this is our side of a terminal.
+/// Whether this is the master side of a terminal.
 pub(in super::super) fn is_terminal(ours: impl AsFd) -> bool {
     ptsname(ours, Vec::new()).is_ok()
 }
 
-/// The window has this size now; programs in it are told by SIGWINCH.
+/// Sets the window size. Programs on the terminal receive SIGWINCH.
 pub(in super::super) fn resize_terminal(terminal: impl AsFd, size: WindowSize) -> io::Result<()> {
     let size = Winsize {
         ws_row: size.rows,

@@ -118,7 +118,7 @@ pub(in super::super) struct Wrapper {
 }
 
 impl Wrapper {
-    /// The words before the program's own arguments.
+    /// The arguments that precede the program's own.
     pub(in super::super) fn command(&self) -> Vec<String> {
         let program = match &self.files[..] {
             [program, _loader, ..] => Some(path(program)),
@@ -188,7 +188,7 @@ impl Wrapper {
             }
         };
         let (fd, flags) = (executed.as_raw_fd(), libc::AT_EMPTY_PATH);
-        // SAFETY: the path is a static string, and the caller vouches for the arrays.
+        // SAFETY: the path is a static string, and the caller guarantees that the arrays are valid.
         unsafe { libc::syscall(libc::SYS_execveat, fd, c"".as_ptr(), argv, env, flags) };
     }
 }

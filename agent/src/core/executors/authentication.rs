@@ -15,7 +15,7 @@ use super::CallRefusal;
 pub struct TokenlessExecutor {
     /// Its container.
     pub container: ContainerId,
-    /// The container's first process; `None` until the launcher has reported it.
+    /// The PID of the container's init; `None` until the launcher has reported it.
     pub init: Option<i32>,
     /// The container's own address; `None` on the host's network.
     pub address: Option<IpAddr>,

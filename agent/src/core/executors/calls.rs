@@ -1,4 +1,4 @@
-//! What executors say: how their tasks do, and messages to and from frameworks.
+//! Calls from executors: subscriptions, status updates, and messages to and from frameworks.
 
 use std::collections::BTreeSet;
 
@@ -46,7 +46,7 @@ impl Core {
             return;
         };
         if let Some(former) = custom.stream.replace(number) {
-            // As in Mesos: the newer one counts.
+            // As in Mesos, the newer subscription replaces the older one.
             step.then.push(Effect::CloseExecutor { number: former });
             self.executor_streams.remove(&former);
         }
@@ -84,8 +84,8 @@ impl Core {
         self.settle_executor(now, key, step);
     }
 
-    /// Tasks that were sent to the executor and that it has never heard of: lost on the way, and
-    /// a second time might start them twice.
+    /// Drops the tasks that were sent to the executor but never reached it. Resending them might
+    /// start them twice.
     pub(super) fn drop_unheard(
         &mut self,
         now: Timestamp,
@@ -197,7 +197,7 @@ impl Core {
         Ok(())
     }
 
-    /// A task that an executor ran is over: what it held is free.
+    /// Frees the resources of an executor's task that has terminated.
     pub(super) fn on_hosted_over(&mut self, key: &Key, step: &mut Step) {
         let Some(task) = self.tasks.get(key) else {
             return;
@@ -241,7 +241,7 @@ impl Core {
         Ok(())
     }
 
-    /// From the framework to its executor.
+    /// Forwards a message from the framework to its executor.
     pub(in super::super) fn on_framework_message(
         &mut self,
         message: allot::ExecutorMessage,
@@ -262,7 +262,7 @@ impl Core {
             Some(Kind::Default) | None => None,
         };
         self.count_message(stream.is_some());
-        // Best effort: nobody is told that it was lost.
+        // Best effort: a lost message is not reported.
         if let Some(number) = stream {
             let mut event = event_of(event::Type::Message);
             event.message = Some(event::Message { data: message.data });
@@ -298,7 +298,7 @@ impl Core {
     }
 }
 
-/// What every update must be, whatever its task.
+/// Validates the parts of an update that do not depend on its task.
 fn check_update(key: &ExecutorKey, status: &mesos::TaskStatus) -> Result<TaskId, CallRefusal> {
     let invalid = |message: String| Err(CallRefusal::Invalid(message));
     let id = match TaskId::try_from(&status.task_id) {

@@ -1,4 +1,4 @@
-//! How executors and their tasks end: asked to, in time, or by themselves.
+//! The termination of executors and their tasks: on request, by timeout, or by themselves.
 
 use std::net::IpAddr;
 
@@ -16,7 +16,7 @@ use super::super::{Core, Effect, Key, Outcome, Record, Step, send};
 use super::{kill_event, say};
 
 impl Core {
-    /// Asks an executor to kill a task; one that it was not told of ends at once.
+    /// Asks an executor to kill a task. A task that was not yet sent to it terminates immediately.
     pub(in super::super) fn kill_hosted(
         &mut self,
         now: Timestamp,
@@ -48,7 +48,7 @@ impl Core {
         let group = hosted.group;
         let mut to_kill = vec![key.1.clone()];
         if group.is_some() {
-            // Together or not at all.
+            // The tasks of a group are delivered together or not at all.
             let others = self.tasks_of(&executor).into_iter();
             to_kill = others
                 .filter(|id| self.group_of(&key.0, id) == group)
@@ -82,7 +82,7 @@ impl Core {
         self.shut_down(now, &key, Some((Reason::ExecutorTerminated, message)), step);
     }
 
-    /// Ends an executor and its tasks, with its grace period.
+    /// Shuts down an executor and its tasks, with its grace period.
     pub(in super::super) fn shut_down(
         &mut self,
         now: Timestamp,
@@ -107,7 +107,7 @@ impl Core {
             Phase::Running { .. } => {
                 match custom.stream {
                     Some(number) => say(step, number, event_of(event::Type::Shutdown)),
-                    // It cannot hear us; a signal reaches it.
+                    // It has no event stream, so send a signal instead.
                     None => step.then.push(Effect::Terminate(container)),
                 }
                 Some(now + grace)
@@ -119,7 +119,7 @@ impl Core {
         self.settle_executor(now, key, step);
     }
 
-    /// The agent leaves for good.
+    /// Kills all custom executors because the agent is shutting down permanently.
     pub(in super::super) fn end_executors_with_agent(&mut self, now: Timestamp, step: &mut Step) {
         let keys: Vec<ExecutorKey> = self.executors.keys().cloned().collect();
         for key in keys {
@@ -166,14 +166,14 @@ impl Core {
             custom.due_at = Some(now + wait);
         }
         if recovering {
-            // The earlier run may have ended before it said so.
+            // The earlier run may have exited before it requested the resize.
             self.resize(key, step);
         }
         self.deliver(now, key, step);
         self.settle_executor(now, key, step);
     }
 
-    /// Nothing of a custom executor runs any more.
+    /// Handles the termination of a custom executor's container.
     pub(in super::super) fn on_executor_ended(
         &mut self,
         now: Timestamp,
@@ -207,7 +207,7 @@ impl Core {
         self.forget_executor(now, key, status, step);
     }
 
-    /// An executor is gone: what it held is free, and the master hears of it.
+    /// Removes a terminated executor, frees its resources, and reports it to the master.
     pub(in super::super) fn forget_executor(
         &mut self,
         now: Timestamp,
@@ -262,7 +262,7 @@ impl Core {
         }
     }
 
-    /// Lets an executor that changed do what is due, and notes when it is due again.
+    /// Runs a changed executor's due work and updates its deadline.
     pub(in super::super) fn settle_executor(
         &mut self,
         now: Timestamp,
@@ -315,7 +315,7 @@ impl Core {
         }
     }
 
-    /// `finer`, or TASK_LOST for frameworks that know no finer one.
+    /// `finer`, or TASK_LOST for frameworks that are not partition-aware.
     pub(in super::super) fn state_of_loss(
         &self,
         framework: &FrameworkId,
@@ -330,7 +330,7 @@ impl Core {
     }
 }
 
-/// As `wait` returns it.
+/// The wait status of an outcome, if the process exited.
 pub(in super::super) fn wait_status(outcome: &Outcome) -> Option<i32> {
     let Outcome::Exited { exit, .. } = outcome else {
         return None;

@@ -1,4 +1,4 @@
-//! What a lifecycle changes about the launch of a container.
+//! The changes that a lifecycle makes to the launch of a container.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -20,7 +20,7 @@ pub struct Attempt {
     pub rotates_logs: bool,
     /// The launch fails if the user inside the container is root.
     pub non_root: bool,
-    /// The text that stands for the task's address.
+    /// The placeholder text that is replaced with the task's address.
     pub address_placeholder: Option<String>,
 }
 
@@ -66,7 +66,7 @@ impl Launch {
         self.resources = lent.filter(|name, _| [Name::CPUS, Name::MEM].contains(name));
         let memory_bytes = launch::memory_bytes(lent);
         match &mut self.confinement.memory_request_bytes {
-            // It has a limit of its own.
+            // The task has a memory limit of its own.
             Some(request) => *request = memory_bytes.min(self.memory_bytes),
             None => self.memory_bytes = memory_bytes,
         }

@@ -1,7 +1,7 @@
 //! Groups whose tasks have a `Lifecycle`: which task starts, restarts or stops next.
 //!
 //! - `spec`: the validated settings. `probes`: their schedule and thresholds.
-//! - `attempt`: what a lifecycle changes about a launch.
+//! - `attempt`: a lifecycle's changes to a launch.
 //! - The state of one task is in `task::supervised`.
 //!
 //! A group has no state of its own. Whenever one of its tasks changes, [`Core::advance_groups`]
@@ -40,7 +40,7 @@ impl Core {
             self.stop_in_order(now, &members, step);
             self.share_address(&members);
             self.start_in_order(now, &members, step);
-            // An ended task may take the others along, which they need not report twice.
+            // A terminated task may kill the others, which should not report twice.
             if self.changed_groups.contains(&group) {
                 continue;
             }
@@ -89,7 +89,8 @@ impl Core {
         is_any
     }
 
-    /// Stops what outlives the MAIN tasks, and signals each stopping task whose turn has come.
+    /// Stops the tasks that outlive the MAIN tasks, and signals each stopping task whose turn has
+    /// come.
     fn stop_in_order(&mut self, now: Timestamp, members: &[Key], step: &mut Step) {
         let has = |stage| self.each(members).any(|(_, task)| task.stage() == stage);
         let (has_main, has_init) = (has(Stage::Main), has(Stage::Init));
@@ -151,8 +152,8 @@ impl Core {
         }
     }
 
-    /// The shared namespaces are found again through the containers that still run, so a new
-    /// container must wait for news of them.
+    /// The shared namespaces are recovered through the containers that still run, so a new
+    /// container must wait until those are reported.
     fn is_recovering_mates(&self, members: &[Key]) -> bool {
         self.each(members).any(|(_, task)| task.is_recovering())
     }
@@ -205,7 +206,8 @@ impl Core {
         })
     }
 
-    /// A container has ended. Returns whether its task lives on and will get another.
+    /// Handles the termination of a container. Returns whether its task will be restarted in
+    /// another.
     pub(super) fn restart_later(
         &mut self,
         now: Timestamp,

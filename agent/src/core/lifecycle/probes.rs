@@ -18,14 +18,14 @@ pub struct Request {
     pub port: u16,
     /// Connect to the loopback address of the task's network instead of the task's address.
     pub on_loopback: bool,
-    /// What follows the connection.
+    /// The protocol spoken after connecting.
     pub exchange: Exchange,
 }
 
 /// The protocol of a [`Request`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Exchange {
-    /// The connection alone is the success.
+    /// A successful connection passes the probe.
     Tcp,
     /// A GET request.
     Http {
@@ -33,7 +33,7 @@ pub enum Exchange {
         tls: bool,
         /// Starts with a slash.
         path: String,
-        /// They replace the default headers of the same name.
+        /// Headers that replace the default headers of the same name.
         headers: http::HeaderMap,
     },
     /// The gRPC health check of this service.
@@ -48,7 +48,7 @@ pub(in super::super) struct Prober {
     pub(super) delay: Duration,
     pub(super) interval: Duration,
     pub(in super::super) timeout: Duration,
-    /// The consecutive successes and failures that decide.
+    /// The numbers of consecutive successes and failures at which the probe passes or fails.
     pub(super) thresholds: (u32, u32),
     pub(in super::super) grace: Option<Duration>,
     /// `None` while a probe is under way, and before the program runs.
@@ -57,7 +57,7 @@ pub(in super::super) struct Prober {
     pub(super) streaks: (u32, u32),
 }
 
-/// What one result means.
+/// The effect of one probe result, given the thresholds.
 #[derive(Debug)]
 pub(in super::super) enum Finding {
     Undecided,

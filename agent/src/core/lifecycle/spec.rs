@@ -33,7 +33,7 @@ pub(in super::super) struct Spec {
     pub(in super::super) pre_stop: Option<Action>,
 }
 
-/// What a hook does.
+/// The action that a hook performs.
 #[derive(Debug)]
 pub(in super::super) enum Action {
     Probe(Probe),
@@ -113,7 +113,7 @@ impl Spec {
 /// Gives every task of a group a lifecycle if one of them has any.
 ///
 /// # Errors
-/// A sentence, if the group has no MAIN task.
+/// The group has no MAIN task.
 pub(in super::super) fn complete_group(
     tasks: &mut [(TaskId, mesos::TaskInfo)],
 ) -> Result<(), NoMainTaskError> {

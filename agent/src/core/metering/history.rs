@@ -14,7 +14,7 @@ pub type Point = (Timestamp, Reading);
 pub(super) struct History {
     points: Vec<Point>,
     n_samples: u64,
-    /// A point stands for 2 to the power of this many samples.
+    /// Each point covers 2 to the power of this many samples.
     n_halvings: u32,
 }
 

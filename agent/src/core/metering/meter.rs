@@ -26,7 +26,7 @@ pub struct Reading {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Origin {
     Launched,
-    /// An earlier agent process has charged an unknown part of its CPU time.
+    /// An earlier agent process has charged an unknown part of the container's CPU time.
     Recovered,
 }
 
@@ -37,7 +37,7 @@ pub(super) struct Meter {
     origin: Origin,
     charged_until: Timestamp,
     charged_cpu_seconds: f64,
-    /// Of the task's earlier containers.
+    /// The CPU time of the task's earlier containers.
     earlier_cpu_seconds: f64,
     latest: Option<Reading>,
     pub(super) history: History,
@@ -90,7 +90,7 @@ impl Meter {
         }
     }
 
-    /// Call it right after [`Self::charge`].
+    /// Prepares the meter for the task's next container. Call it right after [`Self::charge`].
     pub(super) fn on_restart(&mut self) {
         self.earlier_cpu_seconds = self.charged_cpu_seconds;
         self.origin = Origin::Launched;

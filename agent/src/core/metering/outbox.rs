@@ -17,7 +17,8 @@ pub(super) struct Outbox {
     process: u64,
     sequence: u64,
     lines: BTreeMap<(u64, UsageAccount), UsageAmounts>,
-    /// Its lines never change: the master may have recorded them already.
+    /// The unacknowledged report. Its lines never change: the master may have recorded them
+    /// already.
     in_flight: Option<UsageReport>,
     /// `None` until the edge starts sampling.
     last_due: Option<Timestamp>,

@@ -1,4 +1,4 @@
-//! The checked contents of a volume of files.
+//! The validated contents of a `files` volume.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::{VolumeFilesError, relative};
 
-/// For all volumes of one executor together.
+/// The size limit for all volumes of one executor together.
 pub(super) const BYTES_MAX: u64 = 3 << 20;
 /// Each file takes at least a page of memory.
 pub(super) const FILES_MAX: u64 = 10_000;
@@ -18,10 +18,10 @@ pub(super) const FILES_MAX: u64 = 10_000;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Files(pub BTreeMap<PathBuf, File>);
 
-/// One file.
+/// One file of a `files` volume.
 #[derive(Clone, PartialEq, Eq)]
 pub struct File {
-    /// It may be a secret, and belongs in no log or message.
+    /// The content. It may be a secret, so it must not appear in logs or messages.
     pub content: Bytes,
     /// Permission bits only.
     pub mode: u32,
@@ -33,20 +33,20 @@ impl fmt::Debug for File {
     }
 }
 
-/// How much of an executor's limit some files take.
+/// The amount that a set of files counts against an executor's limits.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Size {
     /// The number of files.
     pub n_files: u64,
-    /// The length of their contents.
+    /// The total length of their contents.
     pub bytes: u64,
 }
 
 impl Size {
-    /// The sum of both.
+    /// Adds two sizes.
     ///
     /// # Errors
-    /// It exceeds the limit.
+    /// The sum exceeds a limit.
     pub fn plus(self, other: Self) -> Result<Self, VolumeFilesError> {
         let (n_files, bytes) = (self.n_files + other.n_files, self.bytes + other.bytes);
         if n_files > FILES_MAX || bytes > BYTES_MAX {
@@ -58,7 +58,7 @@ impl Size {
 
 impl Files {
     /// # Errors
-    /// What is invalid, and the fix.
+    /// A message that names the invalid value and the fix.
     pub(super) fn read(asked: &allot::VolumeFiles) -> Result<Self, VolumeFilesError> {
         Size::default().plus(Size {
             n_files: asked.files.len() as u64,
@@ -82,7 +82,7 @@ impl Files {
                 });
             }
         }
-        // Paths are ordered by their components, so what lies below one comes right after it.
+        // Paths are ordered by their components, so a path's descendants directly follow it.
         let mut neighbours = files.keys().zip(files.keys().skip(1));
         if let Some((file, below)) = neighbours.find(|(file, next)| next.starts_with(file)) {
             return Err(VolumeFilesError::FileIsDirectory {
@@ -93,7 +93,7 @@ impl Files {
         Ok(Self(files))
     }
 
-    /// What they count against the limit.
+    /// The amount that these files count against the limits.
     pub fn size(&self) -> Size {
         Size {
             n_files: self.0.len() as u64,

@@ -1,5 +1,5 @@
-//! The messages of a default executor, which replace the files of a volume, and the end of its
-//! shared volumes.
+//! Framework messages to a default executor, which replace the files of a volume, and the removal
+//! of its shared volumes.
 
 use allotment_proto::allot::{self, shared_volume};
 use prost::Message;
@@ -9,12 +9,12 @@ use super::super::{ContainerId, Core, Effect, Step};
 use super::error::ReplaceRequestError;
 use super::{Files, described};
 
-/// What the edge does with the shared volumes of a default executor's run.
+/// An operation that the edge performs on the shared volumes of a default executor's run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SharedOrder {
-    /// Answered by [`crate::core::Input::FilesReplaced`].
+    /// Replaces the files of a volume. Answered by [`crate::core::Input::FilesReplaced`].
     Replace(Box<Replacement>),
-    /// Its last task has ended.
+    /// Removes the volumes, because the executor's last task has ended.
     Remove,
 }
 
@@ -25,14 +25,15 @@ pub struct Replacement {
     pub volume: String,
     /// The framework's number for the request.
     pub id: u64,
-    /// All of them.
+    /// The complete new set of files.
     pub files: Files,
     /// The executor has an `fs_group`, which can read them.
     pub group_reads: bool,
 }
 
 impl Core {
-    /// A framework's message. Returns `false` unless it is for an executor with shared volumes.
+    /// Handles a framework message. Returns `false` unless it is for an executor with shared
+    /// volumes.
     pub(in super::super) fn on_shared_message(
         &mut self,
         key: &ExecutorKey,
@@ -98,7 +99,7 @@ impl Executor {
         !self.kind.is_custom() && described(&self.info).is_some()
     }
 
-    /// What its end requires, if it has shared volumes.
+    /// The effect that removes the executor's shared volumes when it ends, if it has any.
     pub(in super::super) fn removal_of_volumes(&self) -> Option<Effect> {
         self.shares_volumes().then(|| Effect::Shared {
             run: self.container.clone(),

@@ -1,4 +1,4 @@
-//! A task as it is written down and read again.
+//! Checkpointing and recovery of a task.
 
 use allotment_proto::allot;
 use allotment_proto::allot::task_progress::{Phase as WirePhase, Why as WireWhy};
@@ -9,7 +9,7 @@ use super::super::checkpoint::Saved;
 use super::{Host, Hosted, Phase, Task, Why};
 
 impl Task {
-    /// A task of an earlier run, as it stood when that ended.
+    /// Recovers a task of an earlier agent process, in the state it had when that process exited.
     pub(in super::super) fn recovered(saved: Saved, resources: Resources, rebooted: bool) -> Self {
         let Saved {
             agent,
@@ -77,7 +77,7 @@ impl Task {
         task
     }
 
-    /// Everything about it that does not change while its container stays the same.
+    /// The parts of the task that do not change while its container stays the same.
     pub(in super::super) fn checkpoint(&self) -> allot::TaskCheckpoint {
         let (group, parent) = match &self.host {
             Host::Alone => (None, None),
@@ -95,7 +95,7 @@ impl Task {
         }
     }
 
-    /// Where it stands.
+    /// The task's mutable state, for the checkpoint.
     pub(in super::super) fn progress(&self) -> allot::TaskProgress {
         let (phase, pid, complete_by, destroy_at, why) = match self.phase {
             Phase::Starting { killed } => (WirePhase::Starting, None, None, None, killed),

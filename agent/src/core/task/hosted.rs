@@ -1,5 +1,5 @@
-//! Tasks that are not alone in a container of their own: in a group of the default executor, or
-//! run by a custom executor, which alone knows how they do.
+//! Tasks that share an executor: members of a default executor's group, and tasks of a custom
+//! executor, which is the only source of their status.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -16,17 +16,17 @@ use super::super::random::Random;
 use super::super::sandbox::ContainerId;
 use super::{Phase, Task, Verdict};
 
-/// Updates of one task that may wait for their acknowledgement. An executor that makes more is
-/// told to wait, and keeps them; the last one, terminal, is always taken.
+/// The most unacknowledged updates of one task. An executor that sends more is asked to wait and
+/// keeps them. The terminal update is always accepted.
 const PENDING_MAX: usize = 64;
-/// Bytes of them.
+/// The most bytes of unacknowledged updates of one task.
 const PENDING_BYTES_MAX: usize = 4 << 20;
 /// The largest update, in bytes.
 pub(in super::super) const UPDATE_LEN_MAX: usize = 1 << 20;
-/// Updates that are known again when an executor repeats them.
+/// How many update UUIDs are kept to detect an executor's duplicates.
 const RECEIVED_MAX: usize = 2 * PENDING_MAX;
 
-/// What a task runs in.
+/// The environment that a task runs in.
 #[derive(Debug)]
 pub(in super::super) enum Host {
     /// A container of its own.
@@ -42,17 +42,17 @@ pub(in super::super) enum Host {
     Executor(Hosted),
 }
 
-/// A task as its custom executor is told of it.
+/// The state of a task that a custom executor runs.
 #[derive(Debug)]
 pub(in super::super) struct Hosted {
     pub(in super::super) executor: ExecutorId,
-    /// It was launched together with others.
+    /// The task's group, if it was launched in one.
     pub(in super::super) group: Option<u64>,
-    /// The executor was told to launch it.
+    /// The launch has been sent to the executor.
     pub(in super::super) sent: bool,
-    /// It is to be killed, by this policy.
+    /// Set if a kill was requested, with its policy.
     pub(in super::super) kill: Option<Option<mesos::KillPolicy>>,
-    /// Updates that arrived, the latest last.
+    /// The UUIDs of received updates, oldest first.
     pub(super) received: VecDeque<Bytes>,
 }
 
@@ -68,14 +68,14 @@ impl Hosted {
     }
 }
 
-/// What became of an executor's update.
+/// The result of handling an executor's status update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in super::super) enum Taken {
-    /// It was news.
+    /// The update was new and has been accepted.
     News,
-    /// It was known, or said nothing any more.
+    /// The update was a duplicate, or the task has already ended.
     Known,
-    /// Too many wait already.
+    /// Too many updates are unacknowledged.
     TooMany,
 }
 
@@ -116,7 +116,7 @@ impl Task {
         &self.host
     }
 
-    /// The default executor's run that it belongs to.
+    /// The default executor's run that the task belongs to.
     pub(in super::super) fn run(&self) -> Option<GroupRun> {
         match &self.host {
             Host::Group {
@@ -129,7 +129,7 @@ impl Task {
         }
     }
 
-    /// The executor that it shares with others, or may.
+    /// The executor that the task shares, or may share, with other tasks.
     pub(in super::super) const fn executor(&self) -> Option<&ExecutorId> {
         match &self.host {
             Host::Alone => None,
@@ -139,7 +139,7 @@ impl Task {
         }
     }
 
-    /// Set for one that a custom executor runs and has not ended.
+    /// The task's executor state, if a custom executor runs it and it has not ended.
     pub(in super::super) const fn in_executor(&mut self) -> Option<&mut Hosted> {
         match (&mut self.host, &self.phase) {
             (Host::Executor(hosted), Phase::Hosted) => Some(hosted),
@@ -147,7 +147,8 @@ impl Task {
         }
     }
 
-    /// Changes what its executor is told of it, to be written down first.
+    /// Changes the task's executor state and marks it to be checkpointed before the executor is
+    /// notified.
     pub(in super::super) fn change_hosted(&mut self, change: impl FnOnce(&mut Hosted)) {
         if let Some(hosted) = self.in_executor() {
             change(hosted);
@@ -155,7 +156,8 @@ impl Task {
         }
     }
 
-    /// Its executor says how it does; the status is complete but for what the agent adds.
+    /// Handles a status update from the task's executor. The status is complete except for the
+    /// fields that the agent adds.
     pub(in super::super) fn take_update(&mut self, status: TaskStatus) -> Taken {
         let uuid = status.uuid.clone().unwrap_or_default();
         let terminal = is_terminal(status.state());
@@ -184,7 +186,7 @@ impl Task {
         Taken::News
     }
 
-    /// Its executor is gone, or never heard of it.
+    /// Ends a task whose executor has terminated or never received it.
     pub(in super::super) fn end_hosted(
         &mut self,
         now: Timestamp,
@@ -198,7 +200,8 @@ impl Task {
         self.push(status);
     }
 
-    /// In a group, and its program runs, but not that of all the others yet.
+    /// Whether the task's program runs but `TASK_RUNNING` is withheld until the rest of its group
+    /// runs too.
     pub(in super::super) fn is_silent(&self) -> bool {
         matches!(self.host, Host::Group { .. })
             && !self.has_lifecycle()
@@ -206,7 +209,7 @@ impl Task {
             && matches!(self.state, TaskState::TaskStaging | TaskState::TaskStarting)
     }
 
-    /// Fills in what an executor's status leaves out.
+    /// Fills in the fields that an executor's status omits.
     pub(in super::super) fn complete(
         &mut self,
         now: Timestamp,

@@ -28,8 +28,8 @@ impl Task {
             .push((status.state(), shown.encode_to_vec().into()));
     }
 
-    /// Acknowledged updates are not checkpointed. For a task that has had none since the agent
-    /// `started`, this describes its current state.
+    /// The task's statuses for listings. Acknowledged updates are not checkpointed, so for a task
+    /// that has had none since the agent `started`, this describes its current state.
     fn statuses(&self, started: Timestamp) -> Vec<TaskStatus> {
         if self.statuses.is_empty() && self.state != TaskState::TaskStaging {
             return vec![details::status(&self.describe(started, self.state))];
@@ -51,7 +51,7 @@ impl Task {
         })
     }
 
-    /// Its terminal update, until that is acknowledged.
+    /// The task's terminal update, until that is acknowledged.
     pub(in super::super) fn terminal_update(&self) -> Option<&TaskStatus> {
         self.pending.back().filter(|_| self.is_ended())
     }
@@ -108,7 +108,7 @@ impl Task {
         })
     }
 
-    /// Its own container, unless it has ended or runs in a custom executor.
+    /// The task's own container, unless it has ended or runs in a custom executor.
     pub(in super::super) fn listed_container(&self) -> Option<ListedContainer> {
         if self.is_ended() || self.is_idle() || matches!(self.host, Host::Executor(_)) {
             return None;

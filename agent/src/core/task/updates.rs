@@ -1,5 +1,4 @@
-//! What a task tells its framework: updates go out one at a time and are repeated until they are
-//! acknowledged.
+//! A task's status updates. They are sent one at a time and retried until they are acknowledged.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -20,17 +19,17 @@ use super::{Host, Phase, Task};
 const RETRY: ExponentialBackoff =
     ExponentialBackoff::new(Duration::from_secs(10), Duration::from_secs(600));
 
-/// When the front of the queue was sent.
+/// The retry state of the update at the front of the queue.
 #[derive(Debug)]
 pub(super) struct InFlight {
     pub(super) retry_at: Timestamp,
     interval: Duration,
-    /// The master has not been told of the newest update behind this one.
+    /// The newest update queued behind this one has not been reported to the master.
     is_overtaken: bool,
 }
 
 impl Task {
-    /// Whether something waits behind an update that is on its way, or for a master.
+    /// Whether an update is queued behind the one in flight, or is waiting for a master.
     pub(in super::super) fn has_unsent(&self) -> bool {
         self.pending.len() > usize::from(self.in_flight.is_some())
     }
@@ -39,7 +38,7 @@ impl Task {
         self.pending.len()
     }
 
-    /// Tells that its program runs.
+    /// Queues `TASK_RUNNING`, after the task's configured delay if it has one.
     pub(in super::super) fn announce(&mut self, now: Timestamp, random: &mut Random) {
         let status = self.status(now, TaskState::TaskRunning, random);
         let startup = self
@@ -61,14 +60,15 @@ impl Task {
         self.delayed.as_ref().map(|delayed| delayed.0)
     }
 
-    /// Stops holding TASK_RUNNING back.
+    /// Queues the delayed `TASK_RUNNING` update now.
     pub(super) fn push_delayed(&mut self) {
         if let Some(delayed) = self.delayed.take() {
             self.push(delayed.1);
         }
     }
 
-    /// The framework has the oldest update; false when that is another one.
+    /// Handles the acknowledgement of the oldest update. Returns false if `uuid` names another
+    /// update.
     pub(in super::super) fn on_acknowledged(&mut self, uuid: &[u8]) -> bool {
         let is_it = self
             .pending
@@ -135,7 +135,7 @@ impl Task {
         }
     }
 
-    /// Its container as clients name it.
+    /// The task's container id as clients see it.
     fn container_id(&self) -> mesos::ContainerId {
         let parent = match &self.host {
             Host::Group { parent, .. } => Some(Box::new(mesos::ContainerId {
@@ -152,7 +152,7 @@ impl Task {
         mesos::ContainerId { value, parent }
     }
 
-    /// What it and its executor ask of their containers.
+    /// The container settings of the task and its executor.
     fn containers(&self) -> impl Iterator<Item = &mesos::ContainerInfo> {
         let of_executor = self.info.executor.iter().flat_map(|e| &e.container);
         self.info
@@ -162,7 +162,7 @@ impl Task {
             .chain(of_executor)
     }
 
-    /// Reports the agent's address from the start, unless it may get a network of its own.
+    /// Reports the agent's address from the start, unless the task may get a network of its own.
     pub(in super::super) fn assume_address(&mut self, of_agent: Option<IpAddr>) {
         if !self.may_have_own_network() {
             self.address = of_agent;
@@ -204,7 +204,7 @@ impl Task {
         }
     }
 
-    /// Sends the oldest update, if it was not sent or not answered for long.
+    /// Sends the oldest update if it has not been sent yet or its retry is due.
     pub(super) fn send_due(&mut self, now: Timestamp, session: u64, effects: &mut Vec<Effect>) {
         let due = self
             .in_flight
@@ -253,14 +253,14 @@ impl Task {
         }
     }
 
-    /// Whether load balancers may send connections to it.
+    /// Whether load balancers may send connections to the task.
     fn is_discoverable(&self) -> bool {
         let mut labels = self.info.labels.iter().flat_map(|all| &all.labels);
         self.info.discovery.is_some() || labels.any(|label| label.key == SERVICE)
     }
 }
 
-/// The network in which a container has this address, with the name that it asked for.
+/// The network info for a container with this address, under the network name that it requested.
 pub(in super::super) fn network(
     address: Option<IpAddr>,
     asked: Option<&mesos::NetworkInfo>,

@@ -1,5 +1,5 @@
-//! What the end of a container means for its task: a state, a reason and a sentence, worded as
-//! Mesos' executors word them where they do.
+//! Maps the end of a container to its task's terminal state, reason and message. Messages follow
+//! Mesos' executors where those have one.
 
 use allotment_proto::allot;
 use allotment_proto::mesos::task_status::Reason;
@@ -12,7 +12,7 @@ use super::Why;
 const NEVER_BEGUN: &str =
     "The launcher exited several times before it could start this task; see the agent's log";
 
-/// What the end of a container means for its task.
+/// The terminal state, reason and message of a task whose container has ended.
 #[derive(Debug)]
 pub(in super::super) struct Verdict {
     pub(in super::super) state: TaskState,
@@ -62,7 +62,7 @@ impl Verdict {
         let verdict = Self::new;
         let exit_message = |exit| exit_message(subject, exit);
         match (why, outcome) {
-            // Too much memory is the truth even when a kill was under way.
+            // An exceeded memory limit is reported even if a kill was in progress.
             (
                 _,
                 Outcome::Exited {
@@ -150,7 +150,7 @@ impl Verdict {
             (None, Outcome::Exited { exit, .. }) if exit.code == Some(0) => {
                 verdict(TaskState::TaskFinished, None, exit_message(exit))
             }
-            // Only where it failed: some programs get over the loss of a child.
+            // Reported only if the program failed: some programs survive the loss of a child.
             (
                 None,
                 Outcome::Exited {
@@ -194,7 +194,7 @@ impl Verdict {
     }
 }
 
-/// As Mesos' command executor words it.
+/// The exit message, worded as in Mesos' command executor.
 pub(super) fn exit_message(subject: &str, exit: &allot::TaskExit) -> String {
     match (exit.code, exit.signal) {
         (Some(code), _) => format!("{subject} exited with status {code}"),

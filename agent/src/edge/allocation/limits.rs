@@ -14,7 +14,8 @@ const PACKAGED_UNIT: &str = "/allot-agent.service";
 /// The size of the whole machine.
 pub(super) struct Machine {
     pub(super) n_cpus: u64,
-    /// By the affinity mask, which the kernel intersects with the cpusets of all ancestors.
+    /// The CPUs in the affinity mask, which the kernel intersects with the cpusets of all
+    /// ancestors.
     pub(super) n_allowed_cpus: Option<u64>,
     pub(super) memory_bytes: u64,
 }

@@ -33,7 +33,7 @@ pub(super) fn slurm_submit_host(follows_batch_job: bool) -> Option<String> {
     facts.is_slurm_job().then(host)
 }
 
-/// Files and environment variables.
+/// A source of files and environment variables.
 trait Facts {
     fn file(&self, path: &Path) -> Option<String>;
     fn variable(&self, name: &str) -> Option<String>;
@@ -120,7 +120,7 @@ pub(super) fn warn_of_excess(limits: &Limits, total: &Resources) {
     }
 }
 
-/// When the agent must leave, and what decided that.
+/// When the agent must leave, and the source of that deadline.
 pub(super) async fn end(lifecycle: &Lifecycle, started: Timestamp) -> Option<(Timestamp, String)> {
     let facts = Process {
         follows_batch_job: lifecycle.follows_batch_job,

@@ -1,5 +1,7 @@
-//! Which cluster this agent belongs to: the one that it registered with first. It stands beside the
-//! agent's own id in the work folder, in a file that earlier versions do not look at.
+//! The cluster that this agent belongs to: the one that it first registered with.
+//!
+//! The id is stored next to the agent's own id in the work directory, in a file that earlier
+//! versions ignore.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -24,7 +26,7 @@ pub(in super::super) struct OtherClusterError {
     theirs: String,
 }
 
-/// Shared by all connections of an agent.
+/// The id of this agent's cluster, shared by all its connections.
 #[derive(Debug, Clone)]
 pub(in super::super) struct Home {
     file: Arc<PathBuf>,
@@ -32,7 +34,7 @@ pub(in super::super) struct Home {
 }
 
 impl Home {
-    /// What an earlier run wrote down below the work folder.
+    /// Reads the id that an earlier run persisted in the work directory.
     pub(in super::super) fn read(work_dir: &Path) -> Self {
         let file = work_dir.join(FILE);
         let cluster = match fs::read_to_string(&file) {
@@ -55,10 +57,10 @@ impl Home {
         self.cluster.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the master that answered so is one of this agent's.
+    /// Checks that the master that sent this answer belongs to this agent's cluster.
     ///
     /// # Errors
-    /// It is not: both ids, and the ways over.
+    /// It does not. The message names both ids and the ways to migrate.
     pub(super) fn admit(&self, answer: &GetLeaderResponse) -> Result<(), OtherClusterError> {
         let theirs = &answer.cluster_id;
         match &*self.cluster() {
@@ -70,21 +72,22 @@ impl Home {
         }
     }
 
-    /// This agent is registered in `cluster`. Blocks for one small write, when that is news.
+    /// Records that this agent is registered in `cluster`. Blocks for one small write if the id has
+    /// changed.
     pub(super) fn settle(&self, cluster: &str) {
         let mut known = self.cluster();
         if known.as_deref() == Some(cluster) {
             return;
         }
         if let Err(error) = write(&self.file, cluster) {
-            // Known to this process all the same; the next one asks again.
+            // This process still knows the id; the next one learns it from a master again.
             tracing::warn!(%error, "cannot store this agent's cluster id");
         }
         *known = Some(cluster.to_owned());
     }
 }
 
-/// Whole or not at all.
+/// Writes the file atomically.
 fn write(file: &Path, cluster: &str) -> io::Result<()> {
     let fresh = file.with_extension("new");
     let mut written = File::create(&fresh)?;
@@ -121,7 +124,7 @@ mod tests {
             refused.contains("cluster b") && refused.contains("cluster a"),
             "{refused}"
         );
-        // One that was made from a backup of it.
+        // A cluster that was restored from a backup of this one.
         assert_eq!(home.admit(&of("b", &["c", "a"])), Ok(()));
         home.settle("b");
         assert!(Home::read(folder.path()).admit(&of("a", &[])).is_err());

@@ -1,4 +1,4 @@
-//! Which master leads, and the fence against one that does not know that it was replaced.
+//! Leader discovery, and fencing of a master that does not know that it was replaced.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -17,16 +17,16 @@ use super::home::{Home, OtherClusterError};
 use super::link::{describe, status_text};
 use super::standby::Standby;
 
-/// A master whose machine is gone costs an agent no more than this before it asks the next one.
-/// A first packet that was lost is sent again after one second.
+/// The longest that an agent waits for a master whose machine is down before it tries the next one.
+/// A lost first packet is retransmitted after one second.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the leader that was lost is asked whether it is there after all: less than an election.
+/// How long the agent tries to reach the lost leader again: less than an election takes.
 const AGAIN_TIMEOUT: Duration = Duration::from_millis(500);
-/// A master that is stopped or cut off is noticed in twice this time, so that the one which takes
-/// over is found long before pings are missed.
+/// A stopped or partitioned master is detected within twice this time, so the new leader is found
+/// long before pings are missed.
 const KEEPALIVE: Duration = Duration::from_secs(5);
-/// The longest that an agent waits so as not to return together with all others; the session
-/// gives up on a connection after ten seconds.
+/// The longest jitter before reconnecting, which keeps agents from all returning at once. The
+/// session abandons a connection attempt after ten seconds.
 const SPREAD_MAX: Duration = Duration::from_secs(3);
 /// A standby connection waits this long, so that its handshake does not delay returning agents.
 const STANDBY_DELAY: Duration = Duration::from_secs(2);
@@ -52,29 +52,29 @@ pub(in super::super) enum FindLeaderError {
     StaleLeader,
 }
 
-/// What a leader said for the day on which it is lost.
+/// A leader's instructions for a failover.
 #[derive(Debug, Clone)]
 struct Succession {
     leader: String,
-    /// Whose turn it is then.
+    /// The master that is expected to lead next.
     heir: String,
-    /// Over how many seconds all agents return.
+    /// The number of seconds over which agents spread their reconnections.
     spread: f64,
     standby: Standby,
 }
 
-/// The latest term of leadership that an agent heard of, and in which cluster.
+/// The latest leadership term that an agent has seen, and its cluster.
 #[derive(Debug)]
 struct Latest {
     cluster: String,
     term: u64,
-    /// Until that leader is lost.
+    /// Kept until that leader is lost.
     succession: Option<Succession>,
-    /// The heir was not elected, but this master.
+    /// The master that was elected instead of the expected successor.
     elected: Option<String>,
 }
 
-/// What an agent remembers of leaders; shared by all its connections.
+/// An agent's knowledge of leaders, used to reject stale ones. Shared by all its connections.
 #[derive(Debug, Clone)]
 pub(in super::super) struct Fence {
     latest: Arc<Mutex<Option<Latest>>>,
@@ -83,7 +83,7 @@ pub(in super::super) struct Fence {
 }
 
 impl Fence {
-    /// Nothing is known yet but the cluster.
+    /// Creates a fence that knows only the agent's cluster.
     pub(in super::super) fn new(home: Home, credentials: Credentials) -> Self {
         Self {
             latest: Arc::default(),
@@ -96,19 +96,20 @@ impl Fence {
         self.latest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Hears who leads; whether that one may, in a cluster that this agent may belong to.
+    /// Records a reported leader. Returns whether its term is current and this agent may join its
+    /// cluster.
     fn admit_leader(&self, answer: &GetLeaderResponse) -> bool {
         self.home.admit(answer).is_ok() && self.admit(&answer.cluster_id, answer.term)
     }
 
-    /// Hears a term; whether whoever told it may still lead.
+    /// Records a term. Returns whether its sender may still be the leader.
     fn admit(&self, cluster: &str, term: u64) -> bool {
         match &mut *self.latest() {
             Some(latest) if latest.cluster == cluster => {
                 latest.term = term.max(latest.term);
                 term == latest.term
             }
-            // Terms of another cluster count for themselves.
+            // Terms of different clusters are not comparable.
             other => {
                 *other = Some(Latest {
                     cluster: cluster.to_owned(),
@@ -128,14 +129,14 @@ impl Fence {
         latest.map(|latest| latest.term)
     }
 
-    /// The leader is lost: in which cluster, and what it said of that; once.
+    /// Takes the lost leader's cluster and failover instructions.
     fn take_succession(&self) -> Option<(String, Succession)> {
         let mut latest = self.latest();
         let latest = latest.as_mut()?;
         Some((latest.cluster.clone(), latest.succession.take()?))
     }
 
-    /// Whom the heir named when it refused; once.
+    /// Takes the leader that the expected successor named when it rejected the agent.
     fn take_elected(&self) -> Option<String> {
         self.latest().as_mut()?.elected.take()
     }
@@ -144,7 +145,7 @@ impl Fence {
         self.latest().is_some()
     }
 
-    /// Whether somebody leads who did not when this agent last heard of a leader.
+    /// Whether `term` is newer than the latest one that this agent has seen in the cluster.
     fn is_behind(&self, cluster: &str, term: u64) -> bool {
         let latest = self.latest();
         latest
@@ -159,17 +160,17 @@ pub(super) struct Leader {
     pub(in super::super) channel: Channel,
     fence: Fence,
     pub(in super::super) url: String,
-    /// `None`: a master of a version that is always alone, and says no terms.
+    /// `None` for a master of a version without replication, which reports no terms.
     cluster: Option<String>,
-    /// It does not lead yet: the one that this agent lost.
+    /// The leader that this agent lost, if this master does not lead yet.
     lost: Option<String>,
 }
 
 impl Leader {
-    /// Finds the leader: by what the one that was lost said, or its heir, or by the master at
-    /// `url`.
+    /// Finds the leader by following the lost leader's instructions or its successor's redirect, or
+    /// else by asking the master at `url`.
     pub(in super::super) async fn find(url: &str, fence: &Fence) -> Result<Self, FindLeaderError> {
-        // Heirs send agents on one after the other.
+        // A successor that was not elected redirects agents one at a time.
         if let Some(elected) = fence.take_elected()
             && let Some((channel, answer)) = search::reach(&Search::of(fence), &elected).await
             && fence.admit_leader(&answer)
@@ -192,7 +193,8 @@ impl Leader {
         Self::ask_for(url, fence, returns).await
     }
 
-    /// The master at `url` said that it leads, if it knows the question.
+    /// A connection to the master at `url`, which reported that it leads or does not support the
+    /// query.
     fn leads(fence: &Fence, channel: Channel, url: String, cluster: Option<String>) -> Self {
         Self {
             channel,
@@ -203,8 +205,8 @@ impl Leader {
         }
     }
 
-    /// Asks the master at `url`, which waits with us until somebody leads. An agent that `returns`
-    /// has not waited its part of the spread.
+    /// Asks the master at `url`, which answers once a leader is elected. An agent that `returns`
+    /// has not yet waited for its jitter.
     async fn ask_for(url: &str, fence: &Fence, returns: bool) -> Result<Self, FindLeaderError> {
         let mut search = Search { fence, returns };
         let found = search::find(&mut search, url).await?;
@@ -222,7 +224,7 @@ impl Leader {
         Ok(Self::leads(fence, channel, url, Some(answer.cluster_id)))
     }
 
-    /// The leader that was lost, should it be there after all, or its heir.
+    /// Connects to the lost leader if it is still reachable, or else to its successor.
     async fn follow(fence: &Fence, cluster: String, succession: Succession) -> Option<Self> {
         let Succession {
             leader,
@@ -230,7 +232,7 @@ impl Leader {
             standby,
             ..
         } = succession;
-        // A machine that is gone answers nothing, and meanwhile nobody can have been elected.
+        // A machine that is down never answers, and no election can finish within this timeout.
         let seeker = Search::of(fence);
         let again = search::reach(&seeker, &leader);
         let again = tokio::time::timeout(AGAIN_TIMEOUT, again).await;
@@ -258,27 +260,28 @@ impl Leader {
         })
     }
 
-    /// What a request to connect must say beside its messages.
+    /// Adds the metadata that a connection request needs.
     pub(super) fn introduce(&self, metadata: &mut MetadataMap) {
         let Some(cluster) = &self.cluster else {
             return;
         };
         let Some(lost) = &self.lost else {
-            // Of the next term an heir knows as little as we do.
+            // A successor does not know the next term any more than the agent does.
             if let Some(term) = self.fence.term_in(cluster) {
                 metadata.insert(TERM, term.into());
             }
             return;
         };
         for (name, value) in [(OF_CLUSTER, cluster), (LOST, lost)] {
-            // What cannot be said in metadata is left out, and the heir refuses.
+            // A value that is invalid as metadata is omitted, and the successor rejects the
+            // request.
             if let Ok(value) = value.parse() {
                 metadata.insert(name, value);
             }
         }
     }
 
-    /// It leads, and said this with its answer.
+    /// Records the failover instructions in the leader's response.
     pub(in super::super) fn accepted(&self, metadata: &MetadataMap) {
         let text = |name| metadata.get(name)?.to_str().ok();
         let succession = text(HEIR).and_then(|heir: &str| {
@@ -294,7 +297,8 @@ impl Leader {
         }
     }
 
-    /// It does not let the agent in; whether it is an heir that was not elected and says who was.
+    /// Handles a rejection. Returns whether it came from a successor that was not elected and names
+    /// the actual leader.
     pub(super) fn names_another(&self, status: &Status) -> bool {
         let elected = status.metadata().get(LEADER);
         let elected = elected.and_then(|url| url.to_str().ok());
@@ -307,7 +311,7 @@ impl Leader {
         false
     }
 
-    /// It took this agent into its cluster.
+    /// Records that this master has registered the agent in its cluster.
     pub(in super::super) fn registered(&self) {
         if let Some(cluster) = &self.cluster {
             self.fence.home.settle(cluster);
@@ -351,7 +355,7 @@ impl Leader {
     }
 }
 
-/// A random part of a spread: all agents lose their leader in the same instant.
+/// A random fraction of a spread, because all agents lose their leader at the same instant.
 fn share_of(seconds: f64) -> Duration {
     let (random, _) = uuid::Uuid::new_v4().as_u64_pair();
     let thousandths = u32::try_from(random % 1000).unwrap_or_default();
@@ -363,15 +367,15 @@ fn bounded(spread_seconds: f64) -> Duration {
     spread.min(SPREAD_MAX)
 }
 
-/// An agent that looks for the leader of its cluster.
+/// An agent's search for the leader of its cluster.
 struct Search<'a> {
     fence: &'a Fence,
-    /// It was registered with a leader before, and has not waited its part of the spread.
+    /// The agent was registered with a leader before, and has not yet waited for its jitter.
     returns: bool,
 }
 
 impl<'a> Search<'a> {
-    /// For one master that is known already.
+    /// A search that contacts one known master.
     const fn of(fence: &'a Fence) -> Self {
         let returns = false;
         Self { fence, returns }
@@ -391,8 +395,8 @@ impl Seeker for Search<'_> {
 
     async fn hear(&mut self, _: &str, answer: &GetLeaderResponse) -> Result<(), FindLeaderError> {
         self.fence.home.admit(answer)?;
-        // All agents hear of a new leader in the same instant, and none of them should go there
-        // then. The one that they lost is asked at once: it is either dead or theirs.
+        // All agents learn of a new leader at the same instant, and must not all connect then. The
+        // lost leader is contacted at once: it is either dead or still their leader.
         let named = answer.leader.is_some();
         if self.returns && named && self.fence.is_behind(&answer.cluster_id, answer.term) {
             tokio::time::sleep(share_of(answer.spread_seconds)).await;

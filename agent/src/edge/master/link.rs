@@ -1,4 +1,5 @@
-//! One connection to one master: bytes to events and effects to bytes.
+//! One connection to one master: turns received messages into inputs, and sends the core's
+//! messages.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -20,26 +21,26 @@ use super::relay::{self, Relay};
 use crate::containerizer::supervisor::provision::Provisioner;
 use crate::core::Input;
 
-/// Messages that may wait for a slow master; more end the connection, and registering again
-/// makes good what was lost.
+/// How many messages may be queued for a slow master. Beyond that the connection is closed, and
+/// re-registration restores what was lost.
 const QUEUE_LEN: usize = 8192;
 
-/// A connection, or an attempt at one.
+/// A connection, or a connection attempt.
 #[derive(Debug)]
 pub(in super::super) struct Link {
     pub(in super::super) session: u64,
     outgoing: mpsc::Sender<allot::AgentMessage>,
-    /// Bytes of executors' messages on their way, which may get lost.
+    /// The queued bytes of executor messages, which are best effort.
     unreliable: Arc<AtomicUsize>,
-    /// The agent is on its way out: how the stream ends is no news then.
+    /// The agent is leaving, so errors at the end of the stream are not logged.
     leaving: Arc<AtomicBool>,
     task: JoinHandle<()>,
 }
 
-/// Bytes of executors' messages that may wait; more are dropped.
+/// The most queued bytes of executor messages; more are dropped.
 const UNRELIABLE_MAX: usize = 16 << 20;
 
-/// The size of what may get lost; `None` for what may not.
+/// The size of a best-effort message; `None` for a message that must not be dropped.
 fn unreliable_len(message: &allot::AgentMessage) -> Option<usize> {
     match &message.message {
         Some(allot::agent_message::Message::ExecutorMessage(message)) => Some(message.data.len()),
@@ -47,12 +48,12 @@ fn unreliable_len(message: &allot::AgentMessage) -> Option<usize> {
     }
 }
 
-/// The master is too slow or gone.
+/// The send queue is full, because the master is too slow or unreachable.
 #[derive(Debug)]
 pub(in super::super) struct Full;
 
 impl Link {
-    /// Starts connecting; what becomes of it arrives at `inputs`.
+    /// Starts connecting. The connection's events are sent to `inputs`.
     pub(in super::super) fn open(
         session: u64,
         url: String,
@@ -71,7 +72,7 @@ impl Link {
             outgoing: outgoing.downgrade(),
         };
         let task = tokio::spawn(async move {
-            // Who was connected to may be another one than the list names.
+            // The master that is reached may differ from the configured one.
             let mut at = url;
             let ways = (&fence, &*relay);
             match run(session, &mut at, ways, (queue, gone), reports, &inputs).await {
@@ -97,7 +98,7 @@ impl Link {
                     "lost the connection to the master; retrying"
                 ),
             }
-            // The loop is gone only when the agent stops.
+            // Sending fails only when the agent is stopping.
             let _ = inputs.send(Input::Disconnected { session }).await;
         });
         Self {
@@ -111,7 +112,7 @@ impl Link {
 
     pub(in super::super) fn send(&self, message: allot::AgentMessage) -> Result<(), Full> {
         if let Some(len) = unreliable_len(&message) {
-            // No executor may cost the agent its connection by talking too much.
+            // An executor that sends too much must not cause the agent to lose its connection.
             let waiting = self.unreliable.load(Ordering::Relaxed);
             let crowded = self.outgoing.capacity() < QUEUE_LEN / 2;
             if crowded || waiting + len > UNRELIABLE_MAX {
@@ -136,7 +137,7 @@ impl Link {
         self.task.abort();
     }
 
-    /// Lets what is queued go out first, for a while.
+    /// Closes the connection after flushing queued messages, with a timeout.
     pub(in super::super) async fn close(self) {
         self.leave();
         let Self { outgoing, task, .. } = self;
@@ -151,7 +152,7 @@ impl Link {
     }
 }
 
-/// The machine's reports on their way to the master.
+/// Forwards host reports to the master.
 #[derive(Debug)]
 struct Reports {
     host: watch::Receiver<allot::HostReport>,
@@ -177,13 +178,13 @@ impl Reports {
 /// How a connection ended.
 #[derive(Debug)]
 enum Broken {
-    /// Before the master answered.
+    /// The connection failed before the master answered.
     Unreachable(String),
-    /// By the master whose turn it was to lead next, because another one leads.
+    /// The expected successor rejected the connection, because another master leads.
     Elsewhere(String),
-    /// By the leader, which does not accept the agent's credentials.
+    /// The leader rejected the agent's credentials.
     Unauthenticated(String),
-    /// It stood.
+    /// An established connection was lost.
     Lost(String),
 }
 
@@ -268,7 +269,7 @@ async fn run(
     }
 }
 
-/// Hands the master's messages to the loop until the stream ends.
+/// Forwards the master's messages to the event loop until the stream ends.
 async fn receive(
     session: u64,
     leader: &Leader,

@@ -1,6 +1,9 @@
-//! The connection to the master: `link` carries it, `leader` says which master leads, `home` which
-//! cluster this agent belongs to, and `standby` keeps a connection to the next leader.
-//! `relay` brings clients through the leader to an agent that they cannot reach.
+//! The connection to the master.
+//!
+//! - `link`: one connection. `leader`: leader discovery and fencing. `cluster_membership`: the
+//!   cluster that this agent belongs to.
+//! - `standby`: an idle connection to the next leader.
+//! - `relay`: lets clients that cannot reach the agent connect through the leader.
 
 pub(super) mod home;
 pub(super) mod leader;

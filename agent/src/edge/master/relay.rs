@@ -1,5 +1,5 @@
-//! The agent's side of the relay: it asks the leader for a port, and carries each connection to that
-//! port to its own server. See `docs/design/relay.md`.
+//! The agent's side of the relay: it requests a port from the leader, and forwards each connection
+//! on that port to its own server. See `docs/design/relay.md`.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -32,7 +32,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const KEEPALIVE: Duration = Duration::from_secs(20);
 const CHUNK_LEN: usize = 32 * 1024;
 
-/// What outlasts sessions.
+/// The relay state that persists across sessions.
 #[derive(Debug)]
 pub(in super::super) struct Relay {
     mode: RelayMode,
@@ -47,7 +47,7 @@ pub(in super::super) struct Relay {
     port: AtomicU32,
 }
 
-/// A port of the leader that leads to this agent.
+/// A port on the leader that is relayed to this agent.
 #[derive(Debug)]
 pub(super) struct Opened {
     pub(super) url: String,
@@ -125,7 +125,7 @@ impl Relay {
     }
 
     /// Serves the relay's connections until it closes, and returns the reason. Connections that are
-    /// open by then go on.
+    /// already open continue.
     pub(super) async fn serve(&self, leader: &str, mut opened: Opened) -> String {
         // A port of its own, so that every request on it is known to be relayed.
         let bound = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
@@ -173,7 +173,8 @@ pub(super) fn advertise(url: &str, register: &mut Register) {
     attributes.extend(own.to_wire());
 }
 
-/// A relayed connection arrives over loopback, but deserves none of the trust of a local one.
+/// Marks a request as remote: a relayed connection arrives over loopback, but must not be trusted
+/// as a local one.
 async fn as_remote(mut request: Request) -> Request {
     let socket = request
         .extensions_mut()

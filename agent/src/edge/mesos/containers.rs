@@ -22,7 +22,7 @@ use crate::core::{Done, NestedEnd};
 const RECORDIO: &str = "application/recordio";
 const MESSAGE_CONTENT_TYPE: &str = "message-content-type";
 const MESSAGE_ACCEPT: &str = "message-accept";
-/// The most that one record of input may hold.
+/// The maximum size of one input record.
 const RECORD_MAX: usize = 1 << 20;
 
 /// The encoding that the caller wants for the response.
@@ -216,7 +216,7 @@ pub(super) async fn attach_input(
     let first =
         first.ok_or_else(|| Failure::bad_request("the stream ended before its first record"))?;
     let mut attached = sessions.attach_input(&container_of(first)?).await?;
-    // A session that ends takes no more; what is still coming is not read.
+    // Once the session ends, the rest of the body is not read.
     let over = attached.watch();
     tokio::select! {
         fed = feed(&mut records, &mut attached) => fed,
@@ -247,7 +247,7 @@ fn container_of(first: Call) -> Result<mesos::ContainerId, Failure> {
     required(input.container_id, "attach_container_input.container_id")
 }
 
-/// Calls in a body.
+/// Decodes the calls in a RecordIO request body.
 struct Records {
     body: BodyDataStream,
     reader: Reader,

@@ -71,7 +71,7 @@ fn token(headers: &HeaderMap) -> Option<String> {
     bearer(value)
 }
 
-/// The token of an `authorization` header; other schemes say nothing about executors.
+/// The bearer token of an `authorization` header. Other schemes do not identify executors.
 pub(in super::super) fn bearer(value: &str) -> Option<String> {
     let (scheme, token) = value.split_once(' ')?;
     scheme

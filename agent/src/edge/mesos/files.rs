@@ -31,7 +31,7 @@ pub(super) fn routes() -> Router<Arc<Operator>> {
         .route("/files/debug", get(debug))
 }
 
-/// The parameter `path`, and where it leads if the caller may read that.
+/// The `path` parameter, and its resolved location if the caller may read it.
 async fn requested(
     operator: &Operator,
     door: &AuthContext,
@@ -71,7 +71,7 @@ fn entry(file: &FileInfo) -> Value {
     })
 }
 
-/// As `ls -l` shows it.
+/// Formats a file mode as `ls -l` does.
 fn mode_text(mode: u32) -> String {
     let kind = match mode & 0o170_000 {
         0o040_000 => 'd',
@@ -112,7 +112,7 @@ async fn read(
     Ok(Json(json!({ "data": data, "offset": offset })))
 }
 
-/// Text without a character that is cut in two at its end, where more is to come: readers ask on
+/// Decodes text, dropping an incomplete character at its end if more data follows: readers continue
 /// from where the text ended.
 fn whole_characters(mut bytes: Vec<u8>, offset: u64, size: u64) -> String {
     let more = offset + (bytes.len() as u64) < size;
@@ -147,7 +147,7 @@ async fn download(
         }
         Some(Some((first, last))) => (StatusCode::PARTIAL_CONTENT, first, last - first + 1),
     };
-    // What would end the header or its quotes is left out of the name.
+    // Characters that would end the header or its quotes are removed from the name.
     let name: String = name
         .chars()
         .filter(|c| !c.is_control() && *c != '"' && *c != '\\' && c.is_ascii())
@@ -176,7 +176,7 @@ async fn download(
     Ok(response)
 }
 
-/// A part of a file, piece by piece as the client takes it.
+/// Streams part of a file in chunks, as fast as the client reads them.
 fn pieces(
     file: fs::File,
     first: u64,
@@ -197,15 +197,15 @@ fn pieces(
         let (file, data) = read.await.map_err(std::io::Error::other)??;
         let n = data.len() as u64;
         if n == 0 {
-            // It was cut meanwhile: the length that was promised does not come.
+            // The file was truncated meanwhile, so the declared length cannot be delivered.
             return Err(std::io::ErrorKind::UnexpectedEof.into());
         }
         Ok(Some((bytes::Bytes::from(data), (file, at + n, left - n))))
     })
 }
 
-/// The first and last byte that a `Range` header wants: outer `None` when it is not understood,
-/// and then the whole is given; inner `None` when there is nothing in it.
+/// The first and last byte of a `Range` header. The outer `None` means that it is invalid, and the
+/// whole file is sent. The inner `None` means that it is unsatisfiable.
 fn range(text: &str, size: u64) -> Option<Option<(u64, u64)>> {
     let (first, last) = text.strip_prefix("bytes=")?.split_once('-')?;
     let end = size.checked_sub(1);

@@ -1,4 +1,4 @@
-//! What a client types: to a session, or to a task that has a terminal.
+//! A client's input to a session, or to a task that has a terminal.
 
 use allotment_client::mesos::Failure;
 use allotment_proto::agent::process_io::{control, data};
@@ -22,12 +22,12 @@ pub(super) enum Hold {
     Session(OwnedMutexGuard<SessionInput>),
     Task {
         input: SessionInput,
-        /// Nobody else may meanwhile.
+        /// Excludes other writers while it is held.
         _typing: Typing,
     },
 }
 
-/// Somebody types to the terminal of a task.
+/// A client's exclusive claim on the input of a task's terminal.
 #[derive(Debug)]
 pub(super) struct Typing {
     pub(super) sessions: Sessions,
@@ -45,7 +45,7 @@ impl Attached {
     pub(in super::super) fn watch(&self) -> impl Future<Output = ()> + use<> {
         let mut status = self.status.clone();
         async move {
-            // A sender that is gone has said it before.
+            // A dropped sender has already sent the status.
             let _ = status.wait_for(Option::is_some).await;
         }
     }
@@ -57,7 +57,7 @@ impl Attached {
         }
     }
 
-    /// Passes one message on.
+    /// Forwards one message.
     pub(in super::super) async fn take(&mut self, message: ProcessIo) -> Result<(), Failure> {
         match message.r#type() {
             process_io::Type::Data => {
@@ -69,7 +69,7 @@ impl Attached {
                     .data
                     .ok_or_else(|| bad("process_io.data.data is missing".to_owned()))?;
                 if !bytes.is_empty() {
-                    // What the program does not read any more is gone, as in a shell's pipe.
+                    // Input that the program no longer reads is discarded, as in a shell pipe.
                     let _ = self.input().write_all(&bytes).await;
                 } else if !matches!(self.input(), SessionInput::Terminal(_)) {
                     self.input().close().await;
@@ -99,7 +99,7 @@ impl Attached {
     }
 }
 
-/// The size of a window, as the wire gives it.
+/// Converts a window size from its wire form.
 pub(super) fn size(info: &mesos::TtyInfo) -> Result<WindowSize, Failure> {
     let side = |n: u32| {
         u16::try_from(n).map_err(|_| {

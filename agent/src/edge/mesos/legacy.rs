@@ -115,7 +115,8 @@ async fn statistics(
     Ok(respond_list(&measured, |_, _| {}))
 }
 
-/// An array with each container's executor and statistics, and what `more` writes.
+/// Responds with an array of each container's executor and statistics, plus the fields that `more`
+/// writes.
 fn respond_list(all: &[Measured], more: impl Fn(&mut json::Object<'_>, &Measured)) -> Response {
     let mut body = vec![b'['];
     for (i, measured) in all.iter().enumerate() {

@@ -1,9 +1,10 @@
 //! Mesos' agent APIs over HTTP.
 //!
-//! - `api`: `POST /api/v1`. `containers`: its container calls, with `sessions` for what they launch
-//!   and `input` for what is typed.
+//! - `api`: `POST /api/v1`. `containers`: its container calls, with `sessions` for the containers
+//!   they launch and `input` for their input.
 //! - `legacy`: the older endpoints, with `state` for `/state` and `files` for `/files/…`.
-//! - Both use `view` (what the caller may see), `statistics`, `metrics`, `flags` and `sandboxes`.
+//! - Both use `view` (the state visible to the caller), `statistics`, `metrics`, `flags` and
+//!   `sandboxes`.
 //! - `executor`: `POST /api/v1/executor`. `tokenless`: executors that send no token.
 
 mod api;
@@ -41,7 +42,7 @@ use sessions::Sessions;
 /// The name of Mesos' agent process, which can precede every path.
 const PREFIXES: [&str; 2] = ["/slave(1)", "/slave%281%29"];
 
-/// What the operator API says about this process, whatever its tasks do.
+/// Information about this agent process for the operator API, independent of its tasks.
 #[derive(Debug)]
 pub(super) struct Process {
     pub(super) work_dir: PathBuf,
@@ -54,7 +55,7 @@ pub(super) struct Process {
     pub(super) recovery_errors: usize,
     pub(super) fetcher: Fetcher,
     pub(super) sandbox_removals: Outcomes,
-    /// Of containers' root file systems.
+    /// The outcomes of removing containers' root file systems.
     pub(super) root_removals: Outcomes,
 }
 
@@ -102,7 +103,7 @@ pub(super) fn route_of(path: &str) -> &str {
     }
 }
 
-/// Asks the event loop.
+/// Sends a query to the event loop and waits for the answer.
 async fn ask<T>(
     queries: &mpsc::Sender<Query>,
     query: impl FnOnce(oneshot::Sender<T>) -> Query,

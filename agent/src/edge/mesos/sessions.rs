@@ -1,9 +1,9 @@
-//! Nested containers under the ids that Mesos' clients give them: launched by one connection, fed
-//! and watched, waited for and killed by others.
+//! Nested containers under the ids that Mesos' clients give them. One connection launches a
+//! container; others may attach to it, wait for it or kill it.
 //!
-//! As in Mesos, a session is a nested container that lives as long as the connection that
-//! launched it, and is known here alone; its end is remembered until somebody removes it, or many
-//! others have ended. Any other one writes to files of its own and is the core's to remember
+//! As in Mesos, a session is a nested container that lives as long as the connection that launched
+//! it. Only this module knows of it. Its exit status is kept until a client removes it or many
+//! others have ended. Other nested containers write to their own files, and the core tracks them
 //! ([`super::super::nested`]).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -31,17 +31,18 @@ use crate::core::{
     NestedState,
 };
 
-/// Pieces that may wait for a slow reader, who holds up the session.
+/// How many messages may be queued for a slow reader, which then blocks the session.
 const PIECES_WAITING: usize = 4;
-/// Readers learn so often that the session is still there, and we that they are.
+/// The interval of heartbeats, which tell readers that the session is alive and detect disconnected
+/// readers.
 const HEARTBEAT: Duration = Duration::from_secs(30);
-/// Ends that are remembered.
+/// How many ended sessions are kept.
 const ENDED_MAX: usize = 256;
 const ID_LEN_MAX: usize = 255;
-/// How many ids may stand above one.
+/// The maximum number of ancestors of a container id.
 const DEPTH_MAX: usize = 16;
 
-/// What comes out of a session.
+/// The output of a session.
 pub(super) type Pieces = mpsc::Receiver<ProcessIo>;
 
 /// The sessions of one agent.
@@ -51,14 +52,14 @@ pub(in super::super) struct Sessions {
     books: Arc<Mutex<Books>>,
 }
 
-/// Parent and own id.
+/// The parent's id and the session's own.
 type Key = (String, String);
 
 #[derive(Debug, Default)]
 struct Books {
-    /// `None` while one is being started.
+    /// The value is `None` while a session is starting.
     sessions: BTreeMap<Key, Option<Entry>>,
-    /// Tasks to whose terminals somebody types.
+    /// Tasks whose terminal input a client is attached to.
     typed_to: BTreeSet<ContainerId>,
     ended: VecDeque<Key>,
 }
@@ -68,11 +69,11 @@ struct Entry {
     input: Arc<AsyncMutex<SessionInput>>,
     watchers: Arc<Mutex<Vec<mpsc::Sender<ProcessIo>>>>,
     kill: Arc<Notify>,
-    /// The wait status, once it has ended.
+    /// The wait status, once the session has ended.
     status: watch::Receiver<Option<i32>>,
 }
 
-/// Whether anything stands in it but that it is a container of Mesos'.
+/// Whether the `ContainerInfo` sets any field other than its type.
 fn asks_for_something(container: &mesos::ContainerInfo) -> bool {
     let nothing = mesos::ContainerInfo {
         r#type: container.r#type,
@@ -98,8 +99,8 @@ impl Sessions {
         self.books.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts a command in the container that `id` names as its parent. It ends when what it
-    /// writes is not received any more.
+    /// Starts a command in the container that `id` names as its parent. The command is killed when
+    /// its output stream is dropped.
     pub(in super::super) async fn launch(
         &self,
         id: &mesos::ContainerId,
@@ -130,8 +131,8 @@ impl Sessions {
         Ok(starting.started(session))
     }
 
-    /// Starts a command that nobody listens to, in a sandbox of its own in that of the container
-    /// that `id` names as its parent.
+    /// Starts a detached command in the container that `id` names as its parent, with its own
+    /// sandbox inside the parent's.
     pub(super) async fn launch_alone(
         &self,
         id: &mesos::ContainerId,
@@ -192,7 +193,7 @@ impl Sessions {
             .ok_or_else(|| not_found(&key.1))
     }
 
-    /// The session of this id; `None`: it may be a task's.
+    /// The session with this id. `None` means that the id may belong to a task.
     fn session(&self, id: &mesos::ContainerId) -> Result<Option<(Key, Entry)>, Failure> {
         if id.parent.is_none() {
             return Ok(None);
@@ -210,18 +211,18 @@ impl Sessions {
         terminal.map_err(refusal)
     }
 
-    /// Another may type to this task.
+    /// Releases the task's terminal input for other clients.
     pub(super) fn end_typing(&self, container: &ContainerId) {
         self.books().typed_to.remove(container);
     }
 
-    /// Takes hold of the input of a session, or of a task that has a terminal.
+    /// Claims the input of a session, or of a task that has a terminal.
     pub(super) async fn attach_input(&self, id: &mesos::ContainerId) -> Result<Attached, Failure> {
         let Some((key, entry)) = self.session(id)? else {
             return self.attach_input_of_task(id).await;
         };
         if entry.status.borrow().is_some() {
-            // What Mesos' clients take for "it has ended already".
+            // Mesos' clients interpret this response as "already exited".
             let text = format!("container {} has exited", key.1);
             return Err(Failure::new(StatusCode::INTERNAL_SERVER_ERROR, text));
         }
@@ -260,7 +261,7 @@ impl Sessions {
         })
     }
 
-    /// What a session, or a task that has a terminal, writes from now on.
+    /// Streams the future output of a session, or of a task that has a terminal.
     pub(super) async fn attach_output(&self, id: &mesos::ContainerId) -> Result<Pieces, Failure> {
         let Some((key, entry)) = self.session(id)? else {
             let task = self.terminal(id).await?;
@@ -278,7 +279,7 @@ impl Sessions {
         Ok(stream)
     }
 
-    /// Waits for the end of one.
+    /// Waits for a container to end.
     pub(in super::super) async fn wait(
         &self,
         id: &mesos::ContainerId,
@@ -299,7 +300,7 @@ impl Sessions {
         })
     }
 
-    /// Ends one with a signal; none is SIGKILL.
+    /// Kills a container with a signal, by default SIGKILL.
     pub(super) async fn kill(
         &self,
         id: &mesos::ContainerId,
@@ -328,13 +329,13 @@ impl Sessions {
         Ok(())
     }
 
-    /// Forgets one that has ended.
+    /// Removes a container that has ended.
     pub(in super::super) async fn remove(&self, id: &mesos::ContainerId) -> Result<(), Failure> {
         let Some((key, entry)) = self.session(id)? else {
             let removed = self.exec.nested.remove(&nested_id(id)?).await;
             return match removed {
                 Ok(_) => Ok(()),
-                // As Mesos says it.
+                // Mesos returns this status.
                 Err(status) if status.code() == Code::FailedPrecondition => Err(Failure::new(
                     StatusCode::INTERNAL_SERVER_ERROR,
                     status.message().to_owned(),
@@ -352,7 +353,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// Remembers that one has ended, and forgets the oldest of many.
+    /// Records that a session has ended, and evicts the oldest ended session if there are too many.
     fn note_end(&self, key: Key) {
         let mut books = self.books();
         books.ended.push_back(key);
@@ -364,7 +365,8 @@ impl Sessions {
     }
 }
 
-/// A session that has its place and is not there yet; it loses the place when dropped.
+/// The reserved id of a session that is starting. Dropping it releases the id unless the session
+/// has started.
 struct Starting<'a> {
     sessions: &'a Sessions,
     key: Key,
@@ -393,7 +395,7 @@ impl Starting<'_> {
                 () = pieces.closed() => None,
             };
             lock(&entry.watchers).clear();
-            // However it was cut short, it is killed.
+            // A session that was interrupted for any reason is killed.
             ended.send_replace(Some(status.unwrap_or(libc::SIGKILL)));
             sessions.note_end(key);
             *entry.input.lock().await = SessionInput::None;
@@ -411,8 +413,8 @@ impl Drop for Starting<'_> {
     }
 }
 
-/// Passes on what a session writes, to whoever launched it and to all who watch; its wait status
-/// if it ended by itself.
+/// Forwards a session's output to its launcher and to all attached clients. Returns the wait status
+/// if it exited by itself.
 async fn carry(
     mut output: SessionOutput,
     pieces: &mpsc::Sender<ProcessIo>,
@@ -429,7 +431,7 @@ async fn carry(
         };
         let all = lock(watchers).clone();
         for watcher in &all {
-            // One that is gone is taken out below.
+            // Disconnected clients are removed below.
             let _ = watcher.send(piece.clone()).await;
         }
         lock(watchers).retain(|watcher| !watcher.is_closed());
@@ -437,7 +439,7 @@ async fn carry(
     }
 }
 
-/// Passes on what a task writes until it has ended or nobody listens.
+/// Forwards a task's output until it has ended or the client disconnects.
 async fn show(
     mut chunks: mpsc::Receiver<Result<SandboxChunk, Status>>,
     pieces: mpsc::Sender<ProcessIo>,
@@ -507,7 +509,7 @@ fn key(id: &mesos::ContainerId) -> Result<Key, Failure> {
     Ok((parent.value.clone(), id.value.clone()))
 }
 
-/// Its own id and those above it, the nearest first; `None`: there are too many.
+/// The container's id and those of its ancestors, innermost first; `None` if there are too many.
 fn lineage(id: &mesos::ContainerId) -> Option<Vec<String>> {
     let mut ids = vec![id.value.clone()];
     let mut above = id.parent.as_deref();

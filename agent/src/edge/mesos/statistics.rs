@@ -15,7 +15,7 @@ use crate::clock;
 use crate::containerizer::statistics;
 use crate::core::{ContainerId, ContainerPart, ListedContainer};
 
-/// Which containers to list. Those of executors always are.
+/// Selects the containers to list. Executors' containers are always listed.
 #[derive(Debug, Default)]
 pub(super) struct Wanted {
     pub(super) nested: bool,
@@ -81,7 +81,7 @@ fn measured(
     Measured { container, source }
 }
 
-/// `None` while nothing of the container runs.
+/// The container's resource usage, or `None` while none of its processes runs.
 fn usage(
     parts: &[ContainerPart],
     disks: &BTreeMap<ContainerId, u64>,

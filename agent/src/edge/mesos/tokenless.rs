@@ -25,14 +25,14 @@ const TRIES: u32 = 3;
 const ROUNDS: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// By the inode of the agent's socket and the peer's address.
+/// Identified containers, keyed by the inode of the agent's socket and the peer's address.
 type Proofs = BTreeMap<(u64, SocketAddr), (ContainerId, Timestamp)>;
 
 #[derive(Debug, Clone)]
 pub(super) struct Tokenless {
     queries: mpsc::Sender<Query>,
     proofs: Arc<Mutex<Proofs>>,
-    /// Anybody can ask, so only a few threads read `/proc` at a time.
+    /// Unauthenticated clients can trigger a search, so only a few threads read `/proc` at a time.
     proving: Arc<Semaphore>,
 }
 

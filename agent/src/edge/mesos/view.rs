@@ -20,7 +20,7 @@ pub(super) struct View {
     pub(super) agent: mesos::AgentInfo,
     /// Without the reservations of roles that the caller may not view.
     pub(super) total: Resources,
-    /// Likewise.
+    /// Also without the reservations of roles that the caller may not view.
     pub(super) allocated: Resources,
     pub(super) frameworks: Vec<Framework>,
     /// The caller may view the whole cluster.

@@ -1,4 +1,4 @@
-//! When checks are made, what counts of them, and what outlasts the agent.
+//! The timing of checks, which results count, and the state that survives an agent restart.
 
 use std::time::Duration;
 
@@ -175,7 +175,7 @@ fn a_probe_that_could_not_be_made_says_nothing_about_the_task_and_is_soon_made_a
     let why = Probed::NotMade("the agent lost track of the command".to_owned());
     probed(&mut a, &container, Which::Health, why);
     a.nothing_else();
-    // Not at the next interval: what kept it is not the task.
+    // Retried before the next interval, because the task did not cause the failure.
     a.wait(secs(1));
     probes(&mut a);
     probed(&mut a, &container, Which::Health, Probed::Http(200));
@@ -197,7 +197,7 @@ fn checks_go_on_after_a_restart_of_the_agent() {
     assert_eq!(a.next(), Effect::Terminate(container));
 }
 
-/// A task that answers only after a while: it has a minute, and a quarter of it is over.
+/// A slow-starting task with a grace period of one minute, of which a quarter has passed.
 fn slow_starter(a: &mut Agent) -> ContainerId {
     let mut info = task("t", "cpus:1");
     info.health_check = Some(Box::new(HealthCheck {
@@ -303,7 +303,7 @@ fn times_of_0_and_without_end_mean_what_they_mean_in_mesos() {
     for _ in 0..3 {
         a.wait(secs(20));
         probed(&mut a, &container, Which::Health, Probed::Refused);
-        // At once, but not without end.
+        // Probes run immediately, but not in a busy loop.
         a.nothing_else();
         a.wait(Duration::from_millis(10));
         endless(&mut a);

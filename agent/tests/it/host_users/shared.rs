@@ -8,7 +8,8 @@ use super::*;
 
 const READER: &str = "allot-team-c";
 
-/// Makes a shared volume of all of the agent's disk; as a writer and as a reader requests it.
+/// Creates a shared volume of all of the agent's disk. Returns it as a writer and as a reader would
+/// request it.
 pub(super) async fn shared_volume(c: &Cluster) -> [Vec<mesos::Resource>; 2] {
     let all = resources_from_wire(&c.registered.agent.resources).unwrap();
     let disk = all.filter(|name, _| *name == Name::DISK);

@@ -17,7 +17,7 @@ pub(super) const ADDRESS: [u8; 4] = [10, 213, 0, 2];
 pub(super) struct Group {
     pub(super) agent: Agent,
     pub(super) acknowledges: bool,
-    /// The latest of each task.
+    /// The latest launch of each task.
     pub(super) launches: BTreeMap<String, Launch>,
     statuses: BTreeMap<String, mesos::TaskStatus>,
     actions: Vec<String>,
@@ -98,7 +98,7 @@ impl Group {
         found.expect("the latest container of a task").0
     }
 
-    /// The agent has done exactly this since the last call.
+    /// Asserts that the agent has done exactly this since the last call.
     #[track_caller]
     pub(super) fn did(&mut self, expected: &[&str]) {
         self.absorb();
@@ -161,7 +161,8 @@ impl Group {
             .kill(id, Some(Duration::from_secs(grace_seconds)));
     }
 
-    /// The agent starts this probe or hook, and nothing else. It gets this HTTP status.
+    /// Asserts that the agent starts this probe or hook and nothing else, and completes it with
+    /// this HTTP status.
     #[track_caller]
     pub(super) fn answers(&mut self, id: &str, which: Which, status: u16) {
         self.did(&[&format!("{which:?} {id}")]);

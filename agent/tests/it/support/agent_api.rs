@@ -16,7 +16,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::{Cluster, Mode, shell};
 
-/// How a test's messages are written.
+/// The encoding of a test's messages.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Codec {
     Json,
@@ -41,7 +41,8 @@ impl Codec {
 
 pub type Pieces = mpsc::Sender<Bytes>;
 
-/// A request whose body is fed by the sender; the answer comes when its head does.
+/// Starts a request whose body is streamed through the sender. The future resolves when the
+/// response head arrives.
 pub async fn request(
     url: &str,
     headers: &[(&str, &str)],
@@ -68,7 +69,7 @@ pub async fn request(
     (pieces, answer)
 }
 
-/// One call with its answer's head.
+/// Sends one call and returns once the response head has arrived.
 pub async fn send(url: &str, codec: Codec, call: &Call) -> http::Response<Incoming> {
     let headers = [
         ("content-type", codec.name()),
@@ -87,7 +88,7 @@ pub async fn text(answer: http::Response<Incoming>) -> (StatusCode, String) {
     (status, String::from_utf8_lossy(&body).into_owned())
 }
 
-/// One call with its whole answer.
+/// Sends one call and returns the whole response.
 pub async fn ask(url: &str, call: &Call) -> (StatusCode, String) {
     text(send(url, Codec::Json, call).await).await
 }
@@ -189,7 +190,7 @@ pub fn remove(id: &ContainerId) -> Call {
     }
 }
 
-/// The wait status in an answer.
+/// The wait status in a response.
 pub async fn waited(answer: http::Response<Incoming>) -> i64 {
     let (status, body) = text(answer).await;
     assert_eq!(status, StatusCode::OK, "{body}");

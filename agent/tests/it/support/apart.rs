@@ -1,5 +1,5 @@
-//! An agent in a process of its own, to be killed and started again; whatever it leaves is ended
-//! with the test.
+//! An agent in a separate process, which tests can kill and restart. Its leftover processes are
+//! killed when the test ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -13,24 +13,24 @@ use nix::unistd::Pid;
 
 use super::{AGENT, FRAMEWORK, Master, Mode};
 
-/// A master in this process and an agent beside it.
+/// A master in this process, and an agent in a child process.
 pub struct Apart {
     pub master: Master,
     pub folder: tempfile::TempDir,
     mode: Mode,
     agent: Option<Child>,
     launcher: Option<PathBuf>,
-    /// Where the agent serves, once it was somewhere.
+    /// The agent's address, once it has been started.
     address: Option<String>,
 }
 
 impl Apart {
-    /// An agent that is registered.
+    /// Starts an agent and waits for its registration.
     pub async fn start(mode: Mode) -> Self {
         Self::with_launcher(mode, None).await
     }
 
-    /// The same, with a launcher program of its own.
+    /// The same, with a custom launcher program.
     pub async fn with_launcher(mode: Mode, launcher: Option<PathBuf>) -> Self {
         let mut apart = Self {
             master: Master::start().await,
@@ -52,12 +52,12 @@ impl Apart {
         self.folder.path().join("agent")
     }
 
-    /// Where the agent serves.
+    /// The agent's address.
     pub fn address(&self) -> &str {
         self.address.as_deref().unwrap()
     }
 
-    /// The agent's process begins.
+    /// Starts the agent's process.
     pub fn starts(&mut self) {
         assert!(self.agent.is_none());
         let isolation = match self.mode {
@@ -78,7 +78,7 @@ impl Apart {
         self.agent = Some(command.spawn().unwrap());
     }
 
-    /// Another launcher program from now on.
+    /// Uses another launcher program from now on.
     pub fn launch_with(&mut self, launcher: Option<PathBuf>) {
         self.launcher = launcher;
     }
@@ -105,13 +105,13 @@ impl Apart {
         agent.wait().unwrap();
     }
 
-    /// Tells the agent to end, and waits for that; whether it ended well.
+    /// Signals the agent and waits for it to exit. Returns whether it exited successfully.
     pub fn ends_on(&mut self, signal: Signal) -> bool {
         kill(self.pid(), signal).unwrap();
         self.agent.take().unwrap().wait().unwrap().success()
     }
 
-    /// The agent begins again and registers.
+    /// Restarts the agent and waits for its registration.
     pub async fn returns(&mut self) -> allotment_proto::allot::Register {
         self.starts();
         let back = self.master.registration().await;
@@ -119,9 +119,10 @@ impl Apart {
         back
     }
 
-    /// Runs 160 tasks, of which `task` makes the one of each number so that it ends with the last
-    /// two digits of that, while its agent is killed again and again. Each has one end, and the
-    /// right one.
+    /// Runs 160 tasks while repeatedly killing the agent, and checks that each has exactly one
+    /// correct terminal status.
+    ///
+    /// `task` builds the task for a number, which must exit with that number's last two digits.
     pub async fn is_killed_over_and_over(&mut self, task: impl Fn(usize) -> TaskInfo) {
         const N_TASKS: usize = 160;
         const WINDOW: usize = 16;
@@ -142,7 +143,7 @@ impl Apart {
                     let id = status.task_id.value.clone();
                     let code = status.exit.and_then(|exit| exit.code);
                     let code = code.unwrap_or_else(|| panic!("no exit code: {status:?}"));
-                    // An update may come again until its acknowledgement arrives.
+                    // An update may be resent until its acknowledgement arrives.
                     let before = ends.insert(id, code);
                     assert!(before.is_none_or(|before| before == code), "{status:?}");
                 }
@@ -156,8 +157,8 @@ impl Apart {
                     .into_iter()
                     .map(|t| t.task.task_id.value)
                     .collect();
-                // What died on its way to the agent left no trace there; a master tells its
-                // framework so, and this one tries again.
+                // A launch that was lost on its way to the agent left no trace there. A real master
+                // would tell the framework, and this one retries.
                 let ids = (0..launched).map(|i| (i, format!("t{i}")));
                 let missing = ids.filter(|(_, id)| !known.contains(id) && !ends.contains_key(id));
                 let missing: Vec<(usize, String)> = missing.collect();
@@ -199,7 +200,7 @@ impl Drop for Apart {
     }
 }
 
-/// Processes that work below a folder, as tasks do.
+/// The processes whose working directory is below this directory, as a task's is.
 pub fn processes_in(folder: &Path) -> Vec<i32> {
     let folder = folder.canonicalize().unwrap();
     let processes = fs::read_dir("/proc").unwrap().flatten();

@@ -1,4 +1,4 @@
-//! What a custom executor does to the agent's core, and what a pod's containers do.
+//! Helpers that play a custom executor and a pod's containers against the agent's core.
 
 use allotment_agent::core::{CallRefusal, ContainerId, Effect, Input, Launch, Outcome};
 use allotment_proto::allot;
@@ -64,7 +64,7 @@ pub fn token(launch: &Launch) -> String {
 }
 
 impl Agent {
-    /// The container of an executor is ordered.
+    /// Expects the launch of an executor's container.
     pub fn begins(&mut self, executor: &str) -> Launch {
         match self.next() {
             Effect::Start(launch) => {
@@ -112,7 +112,7 @@ impl Agent {
         });
     }
 
-    /// An executor subscribes for the first time; its stream.
+    /// Subscribes an executor for the first time, and returns its stream.
     pub fn subscribes(&mut self, executor: &str, token: &str) -> u64 {
         self.calls(executor, Some(token), call::Type::Subscribe, |_| {});
         let stream = self.n_calls;
@@ -161,7 +161,7 @@ impl Agent {
         }
     }
 
-    /// A custom executor that was told of one task: its container, token and stream.
+    /// A custom executor that has received one task. Returns its container, token and stream.
     pub fn executor_runs(&mut self, executor: &str, task: &str) -> (ContainerId, String, u64) {
         let info = custom(executor, "cpus:0.5;mem:32");
         self.launch(vec![hosted(task, "cpus:1;mem:64", &info)]);
@@ -207,7 +207,7 @@ impl Agent {
         (self.starts(one), self.starts(two))
     }
 
-    /// Two tasks of a group that run, as their framework knows.
+    /// Two running tasks of a group, whose framework has been notified.
     pub fn pod_runs(
         &mut self,
         executor: &mesos::ExecutorInfo,
@@ -227,7 +227,7 @@ impl Agent {
         containers
     }
 
-    /// SIGKILL had its effect.
+    /// Reports that the container died of SIGKILL.
     pub fn killed(&mut self, container: &ContainerId) {
         let exit = allot::TaskExit {
             signal: Some(9),

@@ -1,7 +1,7 @@
-//! A master that does as the test says, over the real wire, and an agent registered with it.
+//! A test-controlled master that uses the real wire protocol, and an agent registered with it.
 //!
-//! It stands in for the real master so that a test can launch one task and see every update,
-//! without offers and frameworks in between; the real one meets this agent in the tests of `cli`.
+//! It replaces the real master so that a test can launch one task and see every update, without
+//! offers and frameworks in between. The tests of `cli` run this agent against the real master.
 
 #![allow(
     clippy::unwrap_used,
@@ -38,7 +38,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 pub const FRAMEWORK: &str = "fw-0001";
 pub const AGENT: &str = "test-S0";
-/// Far more than anything takes; reached only by a test that fails.
+/// Far longer than any operation takes. Only a failing test reaches it.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 type Outgoing = mpsc::Sender<Result<allot::MasterMessage, Status>>;
@@ -88,12 +88,12 @@ impl Agent for AgentService {
     }
 }
 
-/// The master and what it heard.
+/// The fake master, with the messages that it has received.
 pub struct Master {
     said: mpsc::UnboundedReceiver<Said>,
     session: Arc<Mutex<Option<Outgoing>>>,
     updates: BTreeMap<String, VecDeque<TaskStatus>>,
-    /// What it heard of executors.
+    /// The received messages about executors.
     of_executors: VecDeque<Said>,
     pub url: String,
     successor: Arc<Mutex<Option<String>>>,
@@ -107,7 +107,7 @@ impl Master {
         Self::start_with(Routes::default()).await
     }
 
-    /// One that answers more than agents ask of it once they are connected.
+    /// Starts a master that also serves these additional routes.
     pub async fn start_with(routes: Routes) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -121,7 +121,7 @@ impl Master {
         };
         let routes = routes.add_service(AgentServer::new(service));
         let server = tonic::transport::Server::builder().add_routes(routes);
-        // As the real master: small messages do not wait for each other.
+        // As in the real master, Nagle's algorithm is off.
         let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
         tokio::spawn(server.serve_with_incoming(incoming));
         Self {
@@ -136,13 +136,13 @@ impl Master {
         }
     }
 
-    /// From now on agents hear whose turn it is when this master is lost.
+    /// Tells agents from now on which master is the successor if this one is lost.
     pub fn name_successor(&self, url: &str) {
         let address = url.trim_start_matches("http://");
         *self.successor.lock().unwrap() = Some(address.to_owned());
     }
 
-    /// From now on agents are refused, for that other master leads.
+    /// Rejects agents from now on, naming that other master as the leader.
     pub fn name_leader(&self, url: &str) {
         *self.leader.lock().unwrap() = Some(url.to_owned());
     }
@@ -158,7 +158,7 @@ impl Master {
         said
     }
 
-    /// The next thing that is heard of executors; updates are kept for later.
+    /// The next message about executors. Status updates are queued for later.
     pub async fn of_executors(&mut self) -> Said {
         loop {
             if let Some(said) = self.of_executors.pop_front() {
@@ -194,7 +194,7 @@ impl Master {
             .unwrap();
     }
 
-    /// Waits for a registration and welcomes it.
+    /// Waits for a registration and accepts it.
     pub async fn registration(&mut self) -> allot::Register {
         loop {
             if let Said::Register(register) = self.hear().await {
@@ -211,7 +211,7 @@ impl Master {
         }
     }
 
-    /// Waits for the agent to leave for good.
+    /// Waits for the agent to unregister.
     pub async fn farewell(&mut self) {
         while !matches!(self.hear().await, Said::Unregister(_)) {}
     }
@@ -263,7 +263,7 @@ impl Master {
         .await;
     }
 
-    /// Every update that has come, at least one; acknowledged.
+    /// Returns and acknowledges all received updates, waiting for at least one.
     pub async fn updates(&mut self) -> Vec<TaskStatus> {
         let mut statuses = Vec::new();
         let mut said = Some(self.hear().await);
@@ -291,7 +291,7 @@ impl Master {
 
     /// The next update, which must be TASK_RUNNING.
     pub async fn running(&mut self, task: &str) -> TaskStatus {
-        // With an image, it says before what it waits for.
+        // A task with an image first reports what it is waiting for.
         let mut status = self.update(task).await;
         while status.state() == TaskState::TaskStarting {
             status = self.update(task).await;
@@ -300,7 +300,7 @@ impl Master {
         status
     }
 
-    /// Whether an update of a task came that was not asked for.
+    /// Whether a task has updates that the test has not consumed.
     pub fn has_more(&self, task: &str) -> bool {
         self.updates
             .get(task)
@@ -346,7 +346,7 @@ pub fn modes() -> Vec<Mode> {
 pub fn launcher() -> LauncherCommand {
     let built = env!("CARGO_BIN_EXE_allotment-launcher");
     LauncherCommand {
-        // A copy, when another user must be able to run it.
+        // A copy, if another user must be able to run it.
         program: std::env::var_os("ALLOT_TEST_LAUNCHER")
             .map_or_else(|| built.into(), PathBuf::from),
         args: vec!["launcher".to_owned()],
@@ -370,8 +370,8 @@ pub fn config(mode: Mode, master: &str, work_dir: PathBuf) -> Config {
                 .unwrap(),
         },
         launcher: launcher(),
-        // A test that fails must not leave processes behind; those about what outlives an agent
-        // say so.
+        // A failing test must not leave processes behind. Tests of tasks that outlive their agent
+        // override this.
         tasks_outlive_agent: false,
         ..Config::default()
     }
@@ -431,7 +431,7 @@ pub fn task_id(id: &str) -> mesos::TaskId {
     }
 }
 
-/// A task of a small part of the machine.
+/// A task that requests a small part of the machine.
 pub fn task(id: &str, command: mesos::CommandInfo) -> TaskInfo {
     TaskInfo {
         name: id.to_owned(),
@@ -465,7 +465,7 @@ pub fn program(id: &str, argv: &[&str]) -> TaskInfo {
     task(id, command)
 }
 
-/// The same task with wishes for its container.
+/// Sets the task's container options.
 pub fn contained(mut info: TaskInfo, container: mesos::ContainerInfo) -> TaskInfo {
     info.container = Some(Box::new(mesos::ContainerInfo {
         r#type: i32::from(mesos::container_info::Type::Mesos),
@@ -474,7 +474,7 @@ pub fn contained(mut info: TaskInfo, container: mesos::ContainerInfo) -> TaskInf
     info
 }
 
-/// Whether this is root, without which most isolators cannot be had.
+/// Whether this process is root, which most isolators require.
 pub fn root() -> bool {
     nix::unistd::geteuid().is_root()
 }
@@ -501,7 +501,7 @@ pub fn copy_program(from: &std::path::Path, to: &std::path::Path) {
     assert!(copied.unwrap().success(), "cannot copy {}", from.display());
 }
 
-/// Groups of containers that exist in any hierarchy below this agent's own groups.
+/// The container cgroups below this agent's own cgroups, in any hierarchy.
 pub fn cgroups_of(work_dir: &std::path::Path) -> Vec<PathBuf> {
     let short = allotment_agent::cgroup_name(work_dir);
     let hierarchies = std::fs::read_dir("/sys/fs/cgroup").unwrap().flatten();
@@ -514,7 +514,7 @@ pub fn cgroups_of(work_dir: &std::path::Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Waits until something is so.
+/// Waits until a condition holds.
 pub async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     let waiting = async {
         while !is_so() {

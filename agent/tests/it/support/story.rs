@@ -1,5 +1,5 @@
-//! An agent's core on virtual time: each step is a sentence, and what it did not say it must not
-//! have done. Its records are kept as a disk would, so that it can die and return.
+//! An agent's core on virtual time, for tests that assert every effect in order. Its records are
+//! kept as on a disk, so that it can crash and recover.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -27,11 +27,11 @@ pub struct Agent {
     pub now: Timestamp,
     pub effects: VecDeque<Effect>,
     pub session: u64,
-    /// What a disk holds.
+    /// The persisted records.
     pub records: Vec<Record>,
     pub settings: Settings,
     n_runs: u64,
-    /// Calls of custom executors.
+    /// The number of calls by custom executors.
     pub n_calls: u64,
 }
 
@@ -92,7 +92,7 @@ impl Agent {
         self.effects.extend(step.then);
     }
 
-    /// What another run finds on the disk.
+    /// The checkpoint that a restarted agent would read.
     pub fn checkpoint(&self) -> Checkpoint {
         let mut checkpoint = Checkpoint::default();
         for record in self.records.clone() {
@@ -101,8 +101,7 @@ impl Agent {
         checkpoint
     }
 
-    /// The process ends at this instant, with everything that it had not done yet, and another
-    /// begins.
+    /// Crashes the agent, dropping all pending effects, and starts a new run.
     pub fn dies_and_returns(&mut self) {
         self.n_runs += 1;
         let checkpoint = self.checkpoint();
@@ -110,13 +109,13 @@ impl Agent {
         let (core, step) =
             Core::recover(self.settings.clone(), checkpoint, seed, self.now).unwrap();
         self.core = core;
-        // As the edge does: a log begins with a snapshot.
+        // As in the real agent, a log begins with a snapshot.
         self.records = self.core.snapshot();
         self.effects = step.then.into();
         self.session = 0;
     }
 
-    /// The new run finds a master and is welcomed.
+    /// The new run connects to a master and registers.
     pub fn is_back(&mut self) -> allot::Register {
         self.feed(Input::Tick);
         self.connects(0);
@@ -132,7 +131,7 @@ impl Agent {
         self.feed(Input::Master { session, message });
     }
 
-    /// Time passes, with a tick at every deadline on the way.
+    /// Advances time, with a tick at every deadline on the way.
     pub fn wait(&mut self, span: Duration) {
         let end = self.now + span;
         while let Some(at) = self.core.next_deadline().filter(|at| *at <= end) {
@@ -235,7 +234,7 @@ impl Agent {
         }
     }
 
-    /// The update that goes out now; unacknowledged.
+    /// Expects the next outgoing update, without acknowledging it.
     pub fn update(&mut self, task: &str, state: TaskState) -> TaskStatus {
         match self.says() {
             Said::Update(update) => {
@@ -290,7 +289,7 @@ impl Agent {
             outcome,
             sandbox: allot::SandboxSummary::default(),
         });
-        // Written down, so that nobody else has to remember it.
+        // The exit is persisted, so the containerizer can forget it.
         assert_eq!(self.next(), Effect::Release(container.clone()));
     }
 

@@ -48,7 +48,7 @@ pub(super) struct Subscription {
     id: mesos::FrameworkId,
     master: String,
     encoding: Encoding,
-    /// With the stream id.
+    /// The request headers, including the stream ID.
     headers: String,
 }
 

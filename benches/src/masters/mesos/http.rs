@@ -10,7 +10,7 @@ use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// The least room for one read.
+/// The minimum buffer space for one read.
 const READ_MIN: usize = 4096;
 
 #[derive(Debug)]
@@ -101,7 +101,7 @@ impl Connection {
         Ok(len > 0)
     }
 
-    /// Takes the text before `end`, and `end`.
+    /// Consumes the input through `end`, and returns the text before it.
     async fn until(&mut self, end: &[u8]) -> anyhow::Result<String> {
         loop {
             if let Some(at) = self.received.windows(end.len()).position(|w| w == end) {
@@ -115,7 +115,7 @@ impl Connection {
         }
     }
 
-    /// What is not buffered yet goes straight from the socket to `out`.
+    /// Reads exactly `len` bytes. Those not yet buffered go straight from the socket to `out`.
     async fn exactly(&mut self, len: usize, out: &mut Vec<u8>) -> anyhow::Result<()> {
         out.reserve(len);
         let buffered = len.min(self.received.len());

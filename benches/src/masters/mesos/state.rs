@@ -124,7 +124,7 @@ struct Probe {
     events: Events,
     caller: Caller,
     n_calls: u64,
-    /// Its own, so that it does not queue behind the simulated agents.
+    /// A separate runtime, so that the probe does not queue behind the simulated agents.
     runtime: Runtime,
 }
 

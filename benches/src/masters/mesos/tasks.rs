@@ -143,7 +143,7 @@ async fn acknowledge(
 
 struct Launcher {
     caller: Caller,
-    /// Of one task.
+    /// The resources of one task.
     resources: Vec<mesos::Resource>,
     batch: u32,
     name: String,

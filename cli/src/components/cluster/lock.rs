@@ -1,4 +1,4 @@
-//! One cluster per folder: the lock that a second one meets.
+//! The lock that allows only one cluster per directory.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{Read as _, Seek as _, Write as _};
@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail};
 
-/// Held as long as it lives; the system drops it with the process, however that ends.
+/// Held until it is dropped. The kernel releases it when the process exits, for any reason.
 #[derive(Debug)]
 pub(crate) struct Lock {
     _file: File,
@@ -19,7 +19,7 @@ impl Lock {
     /// Locks `folder`, which must exist.
     ///
     /// # Errors
-    /// One sentence that names the folder and the process that holds it.
+    /// The directory is in use. The message names it and the process that holds it.
     pub(crate) fn take(folder: &Path) -> anyhow::Result<Self> {
         let path = folder.join(FILE);
         let mut file = OpenOptions::new()

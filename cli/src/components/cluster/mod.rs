@@ -1,11 +1,11 @@
-//! A whole cluster in this process: one master, agents, the frameworks, one folder.
+//! A whole cluster in this process: one master, agents and the frameworks, in one directory.
 //!
-//! - [`plan`]: what each agent may hand out.
-//! - [`lock`]: one cluster per folder.
-//! - [`ports`], [`machine`]: what this machine has free.
+//! - [`plan`]: the resources that each agent offers.
+//! - [`lock`]: one cluster per directory.
+//! - [`ports`], [`machine`]: this machine's free ports and resources.
 //!
-//! Used by `allot local` and `allot demo`, which choose folder, ports and sizes and do the
-//! talking.
+//! Used by `allot local` and `allot demo`, which choose the directory, ports and sizes, and print
+//! the output.
 
 pub(crate) mod lock;
 pub(crate) mod machine;
@@ -31,17 +31,17 @@ use crate::components::{self, Role};
 use crate::rpc;
 use lock::Lock;
 
-/// Everything listens here: a local cluster is nobody else's.
+/// All components listen on loopback: a local cluster is private to this machine.
 const IP: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-/// What to start.
+/// The configuration of a local cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {
-    /// Holds everything that is durable; made when missing.
+    /// The directory for all persistent state; created if missing.
     pub(crate) folder: PathBuf,
-    /// Who decides who is offered what.
+    /// The allocator that the master uses.
     pub(crate) allocator: components::allocator::Choice,
-    /// Where the master stands.
+    /// The master's fault domain.
     pub(crate) domain: Option<FaultDomain>,
     /// How long a framework may hold an offer; `None`: the master's default.
     pub(crate) offer_timeout: Option<Duration>,
@@ -64,13 +64,13 @@ pub(crate) struct Settings {
 pub(crate) struct AgentSettings {
     /// Its port; 0 picks a free one.
     pub(crate) port: u16,
-    /// What it hands out.
+    /// The resources that it offers.
     pub(crate) resources: Resources,
     /// Whether and how it offers unused CPU as revocable.
     pub(crate) oversubscription: Option<allotment_agent::core::Oversubscription>,
-    /// What frameworks may choose it by.
+    /// The attributes by which frameworks can select it.
     pub(crate) attributes: Attributes,
-    /// Where it stands.
+    /// Its fault domain.
     pub(crate) domain: Option<FaultDomain>,
 }
 
@@ -119,7 +119,7 @@ async fn start_framework(
             user: allotment_operator::host::user(),
             leader_lease: Duration::from_secs(10),
             data_dir: data_dir.clone(),
-            // The folder's lock says so.
+            // The directory's lock guarantees this.
             is_local: true,
         };
         let starting = match shipped.start_local {
@@ -138,19 +138,19 @@ async fn start_framework(
     Err(error.context(format!("the {} framework cannot start", descriptor.name)))
 }
 
-/// A cluster that serves.
+/// A running local cluster.
 #[derive(Debug)]
 pub(crate) struct Cluster {
-    /// In the order of starting: the master first, frameworks last.
+    /// The components in start order: the master first, frameworks last.
     roles: Vec<Role>,
     _lock: Lock,
 }
 
 impl Cluster {
-    /// Starts all roles; `on_ready` hears of each as it begins to serve.
+    /// Starts all components, and calls `on_ready` for each when it is serving.
     ///
     /// # Errors
-    /// The first role that cannot start; those before it are stopped again.
+    /// The error of the first component that cannot start. Those started before it are stopped.
     pub(crate) async fn start(
         settings: &Settings,
         mut on_ready: impl FnMut(&Role) -> anyhow::Result<()>,
@@ -192,7 +192,7 @@ impl Cluster {
         for (agent, i) in settings.agents.iter().zip(1..) {
             let agent = allotment_agent::start(allotment_agent::Config {
                 listen: SocketAddr::new(IP, agent.port),
-                // A name by which people and health checks reach what tasks serve.
+                // A name by which users and health checks can reach tasks' ports.
                 hostname: Some("localhost".to_owned()),
                 masters: vec![master_url.clone()],
                 work_dir: settings.folder.join(format!("agent-{i}")),
@@ -200,8 +200,8 @@ impl Cluster {
                 oversubscription: agent.oversubscription,
                 attributes: agent.attributes.clone(),
                 domain: agent.domain.clone(),
-                // A local cluster is one process, and what it started ends with it, also when it
-                // is killed: nobody looks for the rest of it on a laptop.
+                // A local cluster is one process, and its tasks end with it even when it is killed:
+                // a laptop user would not look for leftover processes.
                 tasks_outlive_agent: false,
                 ..Default::default()
             })
@@ -211,7 +211,7 @@ impl Cluster {
         }
         let first_framework = self.roles.len();
         for framework in &settings.frameworks {
-            // Each is kept before anything else can fail, so that it is stopped then.
+            // Each is stored before anything else can fail, so that it is stopped on failure.
             self.roles
                 .push(start_framework(framework, settings, &master_url).await?);
         }
@@ -235,13 +235,14 @@ impl Cluster {
         announced
     }
 
-    /// Where the role of this name serves; the first one, when there are several.
+    /// The URL of the component with this name; the first one, if there are several.
     pub(crate) fn url(&self, name: &str) -> &str {
         let found = self.roles.iter().find(|role| role.name() == name);
         found.map_or("", Role::url)
     }
 
-    /// Waits until a role dies by itself, and says why. An agent that is marked as gone just leaves.
+    /// Waits until a component exits unexpectedly, and returns the reason. An agent that is marked
+    /// as gone is simply removed.
     pub(crate) async fn died(&mut self) -> anyhow::Error {
         loop {
             let deaths = self.roles.iter_mut().map(|role| Box::pin(role.died()));
@@ -256,8 +257,8 @@ impl Cluster {
         }
     }
 
-    /// Ends all roles, frameworks first and the master last. Agents end together: each waits for
-    /// its tasks.
+    /// Stops all components, frameworks first and the master last. Agents stop concurrently,
+    /// because each waits for its tasks.
     pub(crate) async fn stop(mut self) {
         let frameworks: Vec<&str> = shipped::names().collect();
         for stage in [frameworks.as_slice(), &["agent"], &["master"]] {

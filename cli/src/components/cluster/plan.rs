@@ -1,11 +1,10 @@
-//! What each agent of a cluster on one machine may hand out.
+//! The resources that each agent of a single-machine cluster offers.
 //!
-//! Agents on one machine share it, so each declares a part. Measuring the machine is left to the
-//! caller.
+//! The agents share the machine, so each declares a part of it. The caller measures the machine.
 
 use allotment_types::{Fixed, Name, Ranges, Resources};
 
-/// What a machine has.
+/// The resources of a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Machine {
     /// Cores.
@@ -16,15 +15,15 @@ pub(crate) struct Machine {
     pub(crate) disk_mib: u64,
 }
 
-/// The host ports that agents hand out together: Mesos' default range.
+/// The host ports that all agents offer together: Mesos' default range.
 const PORTS: (u64, u64) = (31_000, 32_000);
 
-/// Shares the machine among `n_agents` (at least one).
+/// Divides the machine among `n_agents` (at least one).
 ///
-/// As Mesos' agent does, 1 GiB of memory and 5 GiB of disk stay with the system (half of them,
-/// when there is little). An agent never gets less than two cores: most jobs ask for a whole one
-/// and would otherwise wait for ever beside the smallest service. With many agents the cores are
-/// therefore promised more than once, which the kernel's fair scheduling makes slow but safe.
+/// As in Mesos' agent, 1 GiB of memory and 5 GiB of disk are left to the system (or half, on a
+/// small machine). An agent never gets less than two cores: most jobs request a whole one and would
+/// otherwise wait forever next to even the smallest service. With many agents the cores are
+/// therefore overcommitted, which is slow but safe under the kernel's fair scheduling.
 pub(crate) fn share(machine: Machine, n_agents: u64) -> Vec<Resources> {
     let n = n_agents.max(1);
     let mem = spare(machine.mem_mib, 1024) / n;
@@ -41,7 +40,7 @@ pub(crate) fn share(machine: Machine, n_agents: u64) -> Vec<Resources> {
         .collect()
 }
 
-/// What may be handed out of `total` when the system keeps `kept`.
+/// The part of `total` that may be offered after reserving `kept` for the system.
 const fn spare(total: u64, kept: u64) -> u64 {
     if total > 2 * kept {
         total - kept

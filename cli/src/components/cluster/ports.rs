@@ -1,14 +1,14 @@
-//! Finding host ports that nobody uses.
+//! Finds unused host ports.
 
 use std::net::{Ipv4Addr, TcpListener};
 
 /// Below Linux' ephemeral range (32768), where outgoing connections take ports at any time.
 const RANGE: std::ops::Range<u16> = 20_000..31_000;
 
-/// `n` ranges (both ends included) of `size` ports that are free now, none used twice.
+/// `n` disjoint, inclusive ranges of `size` ports that are currently free.
 ///
-/// Another process may take one later; a task then fails to listen and is started again. The
-/// search begins at a place of this process' own, so that two clusters rarely meet.
+/// Another process may take a port later; a task then fails to listen and is restarted. The search
+/// starts at an offset derived from the process id, so that two clusters rarely collide.
 pub(crate) fn free(n: usize, size: u16) -> anyhow::Result<Vec<(u16, u16)>> {
     let n_blocks = (RANGE.end - RANGE.start) / size;
     let first = u16::try_from(std::process::id() % u32::from(n_blocks)).unwrap_or(0);

@@ -1,4 +1,4 @@
-//! Graphs with all their words, through the death of their queue.
+//! DAGs with all their keywords, across a crash of their queue.
 
 use allotment_proto::allot::ShowDagRequest;
 use allotment_proto::allot::batch_client::BatchClient;
@@ -48,7 +48,7 @@ async fn a_graph_with_special_nodes_outlives_its_queue_and_is_shown() {
 
     let channel = tonic::transport::Endpoint::from_shared(pool.batch.clone()).unwrap();
     let mut client = BatchClient::new(channel.connect().await.unwrap());
-    // By the number of its first node.
+    // Look the DAG up by the cluster number of its first node.
     let dag = client
         .show_dag(ShowDagRequest { cluster: 2 })
         .await

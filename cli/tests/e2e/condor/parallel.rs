@@ -22,7 +22,7 @@ fn all_nodes_start_together_when_there_is_room_for_all() {
          output = out.$(Node)\narguments = head $(Node)\nmachine_count = 1\nqueue\n\
          arguments = worker $(Node)\nmachine_count = $(workers)\nqueue\n",
     );
-    // One that can never run holds nobody up.
+    // A job that can never run blocks no other.
     pool.run("condor_submit workers=9 job.sub && condor_submit wait.sub")
         .ok();
     pool.until("condor_q -af JobStatus", "1\n2\n");

@@ -1,4 +1,5 @@
-//! Several people at one queue that runs as root: `daemon` and `nobody`, whom every machine has.
+//! Several users of one queue that runs as root: `daemon` and `nobody`, which exist on every
+//! machine.
 
 use super::Pool;
 use crate::common::{Ended, folder, require_root, text};
@@ -10,14 +11,14 @@ fn refused(ended: &Ended, why: &str) {
     assert!(ended.code != 0 && ended.stderr.contains(why), "{ended:?}");
 }
 
-/// Runs a line as `who`, in his home.
+/// Runs a command line as `who`, in that user's home directory.
 fn by(pool: &Pool, who: &str, line: &str) -> Ended {
     pool.run(&format!("cd {who}; export HOME=$PWD XDG_CONFIG_HOME=$PWD; [ ! -e pem ] || export ALLOT_CREDENTIALS=$PWD/pem
          setpriv --reuid={who} --regid=$(id -g {who}) --init-groups sh -c '{line}'"))
 }
 
 fn move_in(pool: &Pool) {
-    // They may not be let into the folder where it was built.
+    // These users may not have access to the build directory.
     let built = env!("CARGO_BIN_EXE_allot");
     pool.write("job.sub", JOB);
     pool.run(&format!(
@@ -91,7 +92,7 @@ fn jobs_run_as_their_owners_and_reach_only_their_files() {
     )
     .ok();
     pool.until("condor_q -allusers -af HoldReasonCode", "13\n14\n");
-    // What the queue keeps for him lies where he cannot get.
+    // The queue spools the user's files in a directory that the user cannot access.
     submit("output=far -spool -append should_transfer_files=YES").ok();
     pool.until("condor_q -allusers -af JobStatus", "4\n");
     refused(

@@ -18,7 +18,7 @@ fn only_an_unreachable_agent_is_relayed_and_keeps_its_url_across_a_restart_of_th
     assert!(has_attribute(&node, RELAYED), "{node}");
     let health = format!("{}/health", node["url"].as_str().unwrap());
     assert_eq!(get(&health).unwrap().0, 200);
-    // A client that stops reading holds nobody else up.
+    // A client that stops reading blocks no other.
     let master = site.cluster.url.clone();
     let flood = "echo begun; sleep 1; head -c 20000000 /dev/zero; sleep 600";
     let mut stalled = Process::start(&[

@@ -1,4 +1,4 @@
-//! The page gives nobody more than he may have without it.
+//! The web UI grants no access that a user would not have without it.
 
 use serde_json::{Value, json};
 
@@ -61,7 +61,7 @@ fn on_a_secured_cluster_each_visitor_has_his_own_rights_also_behind_the_master()
         serde_json::from_str(&ask(who, route, more).1).unwrap()
     };
 
-    // No password is asked for in the clear.
+    // No password is requested over plaintext.
     let (status, head) = curl(&["--include", &format!("{}/ui/", cluster.url())]);
     assert!(status == 307 && head.contains(&page), "{head}");
     assert_eq!(ask("alice:wrong", "cluster", &[]).0, 401);

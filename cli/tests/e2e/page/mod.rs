@@ -1,4 +1,5 @@
-//! Seeing the cluster: the page in a real browser, `allot top` in a real terminal, Prometheus and traces.
+//! Observing the cluster: the web UI in a real browser, `allot top` in a real terminal, Prometheus
+//! and traces.
 
 mod accounting;
 mod guards;
@@ -76,7 +77,7 @@ impl Local {
         assert_eq!(status, 201, "{said}");
     }
 
-    /// Jobs that run a line of the shell.
+    /// Submits jobs that run a shell command line.
     #[track_caller]
     fn submit(&self, line: &str, rest: &str) {
         self.write("job.sub", &job(line, rest));

@@ -1,4 +1,4 @@
-//! The dashboards and alert rules that ship, and traces.
+//! The shipped dashboards and alert rules, and traces.
 
 use std::collections::BTreeSet;
 use std::path::Path;

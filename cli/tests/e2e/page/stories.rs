@@ -1,4 +1,4 @@
-//! What people do on the page, from beginning to end.
+//! Complete user journeys in the web UI.
 
 use std::process::Command;
 
@@ -19,7 +19,7 @@ fn a_user_deploys_breaks_understands_and_repairs_an_app() {
     user.sees("Nothing needs attention").sees("allot run");
     assert!((1.0..300_000.0).contains(&user.browser.bytes));
 
-    // The form says what is wrong before anything is sent.
+    // The form reports errors before anything is sent.
     user.chooses("Apps").sees("No apps.").chooses("Add an app");
     let serves = "echo serving the shop; mkdir data; echo 42 orders > data/today; sleep 1000";
     user.fills("id", "/shop/web")
@@ -42,7 +42,7 @@ fn a_user_deploys_breaks_understands_and_repairs_an_app() {
         .sees("3 of 3 running,")
         .sees_no("Deployment");
 
-    // Into a task by the keys: its use, its files, a shell, and its output as it comes.
+    // Open a task with the keyboard: its usage, its files, a shell, and its live output.
     user.presses("j")
         .presses("Enter")
         .sees("64 MiB allocated")
@@ -61,7 +61,7 @@ fn a_user_deploys_breaks_understands_and_repairs_an_app() {
     user.sees("43rd order").takes_a_picture("task", "dark");
     user.chooses("stdout").sees("serving the shop\n43rd order");
 
-    // Broken, and the start page says why.
+    // Break the app; the start page explains why.
     user.goes_to("app?id=/shop/web").chooses("Edit");
     user.fills("cmd", "echo /etc/pay.toml: no such file >&2; exit 3");
     user.sees("3 instances to start, 3 to stop")
@@ -189,7 +189,7 @@ fn an_operator_sees_why_things_wait_and_tries_a_quota_before_he_sets_it() {
         .chooses("Deactivate");
     user.sees("An operator deactivated it").turns_to_a_phone();
 
-    // An address with its filters can be sent on.
+    // A URL includes its filters, so it can be shared.
     user.chooses("Tasks")
         .fills("text", "SHOP running")
         .until("location.hash === '#/tasks?text=SHOP+running'");

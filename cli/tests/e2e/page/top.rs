@@ -7,7 +7,7 @@ use serde_json::json;
 use super::Local;
 use crate::common::{eventually, finish};
 
-/// A terminal of 100 by 24 with a server of its own.
+/// A 100 by 24 terminal with its own tmux server.
 struct Tmux<'a>(&'a Local);
 
 impl Tmux<'_> {
@@ -20,7 +20,7 @@ impl Tmux<'_> {
         finish(tmux.args(args)).stdout
     }
 
-    /// The screen, once these keys have brought `text` onto it.
+    /// Sends these keys, and returns the screen once it shows `text`.
     #[track_caller]
     fn after(&self, keys: &[&str], text: &str) -> String {
         self.run(&[&["send-keys"], keys].concat());

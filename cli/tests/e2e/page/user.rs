@@ -1,6 +1,6 @@
-//! Somebody at a browser, who has a keyboard and no mouse.
+//! A simulated browser user with a keyboard and no mouse.
 //!
-//! With `ALLOT_PICTURES` naming a folder, what he sees is saved there for the docs.
+//! If `ALLOT_PICTURES` names a directory, screenshots for the docs are saved there.
 
 use allotment_benches::browser::Browser;
 use base64::Engine as _;
@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 const DESKTOP: u32 = 1200;
-/// A small phone, and less than a desktop's window at 200 %.
+/// The width of a small phone, which is less than a desktop window at 200 % zoom.
 const PHONE: u32 = 360;
 
 pub(super) struct User {
@@ -74,7 +74,7 @@ impl User {
         ))
     }
 
-    /// The first link or button that begins so and can have the focus; Enter.
+    /// Presses Enter on the first focusable link or button whose text starts with `label`.
     #[track_caller]
     pub(super) fn chooses(&mut self, label: &str) -> &mut Self {
         self.until(&format!(
@@ -85,7 +85,7 @@ impl User {
         self.presses("Enter")
     }
 
-    /// The same, and again in the question that follows.
+    /// Chooses `label`, and chooses it again in the confirmation dialog.
     #[track_caller]
     pub(super) fn confirms(&mut self, label: &str) -> &mut Self {
         self.chooses(label).sees("Cancel").chooses(label)
@@ -113,7 +113,7 @@ impl User {
         self
     }
 
-    /// Nothing of this screen sticks out of a phone.
+    /// Checks that this screen does not overflow a phone's width.
     #[track_caller]
     pub(super) fn turns_to_a_phone(&mut self) -> &mut Self {
         self.has_screen(PHONE, "dark");
@@ -139,7 +139,8 @@ impl User {
         self.turns_to_a_phone()
     }
 
-    /// No script failed, the policy refused nothing, and no request went elsewhere.
+    /// Checks that no script failed, the content security policy blocked nothing, and no request
+    /// went to another origin.
     #[track_caller]
     pub(super) fn leaves(&self) {
         assert_eq!(self.browser.complaints, [""; 0]);

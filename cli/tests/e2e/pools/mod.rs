@@ -223,7 +223,7 @@ impl Site {
         log.lines().filter(|line| line.starts_with(code)).count()
     }
 
-    /// Waits until `allot why` says this.
+    /// Waits until the output of `allot why` contains this text.
     #[track_caller]
     fn why(&self, subject: &str, part: &str) {
         eventually(&format!("`allot why {subject}` says {part:?}"), || {

@@ -17,7 +17,8 @@ const SKEW_WARNING: u64 = 5;
 /// Certificates are backdated by this many seconds.
 const SKEW_ERROR: u64 = 3600;
 
-/// No master responds. That is an error if the user named a cluster, or has credentials for one.
+/// The finding when no master responds. It is an error if the user named a cluster, or has
+/// credentials for one.
 pub(super) fn absent(reason: &str, is_named: bool) -> Finding {
     let status = if is_named {
         Status::Error

@@ -67,7 +67,8 @@ pub(super) struct Cluster {
 pub(super) struct Probe {
     pub(super) subject: String,
     pub(super) url: String,
-    /// By how many seconds its clock is ahead at least (or behind), if it sent the date.
+    /// A lower bound on the component's clock skew in seconds, negative if it is behind. `None` if
+    /// it sent no date.
     pub(super) outcome: Result<Option<i64>, FactUnavailable>,
 }
 

@@ -1,4 +1,4 @@
-//! Whether all masters that a command was given belong to one cluster.
+//! Checks that all masters given to a command belong to one cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,14 +8,14 @@ use allotment_client::leader::clusters;
 use crate::failure::Failure;
 use crate::rpc::Person;
 
-/// Masters that are there answer in milliseconds. One that is not belongs to nobody, and costs a
-/// command no more than this.
+/// Running masters answer in milliseconds. One that does not answer is ignored, and delays a
+/// command by at most this long.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-/// Whether the masters that answer belong to one cluster.
+/// Checks that the masters that answer belong to one cluster.
 ///
 /// # Errors
-/// [`Failure::Usage`]: who belongs where.
+/// [`Failure::Usage`], which lists each master's cluster.
 pub async fn agree(masters: &[String]) -> Result<(), Failure> {
     if masters.len() < 2 {
         return Ok(());

@@ -1,11 +1,11 @@
-//! Whether the masters are well, in words.
+//! Assesses and describes the health of the masters.
 
 use allotment_proto::allot::{MasterStatus, MasterView};
 
 use super::MasterStatusError;
 use crate::message::without_advice;
 
-/// What to print, and whether all is well.
+/// The lines to print, and whether the masters are healthy.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Verdict {
     pub lines: Vec<String>,
@@ -25,12 +25,12 @@ fn many(n: usize, what: &str) -> String {
     }
 }
 
-/// Who leads, by number: one master may be called by several names.
+/// The leader according to this status. Compare it by id: one master may have several names.
 fn leader_of(status: &MasterStatus) -> Option<&MasterView> {
     status.masters.iter().find(|master| master.leader)
 }
 
-/// What a member's address led to, unless it is that member.
+/// Describes the master that responded at a member's address, unless it is that member.
 fn stranger(first: &MasterStatus, master: &MasterView, status: &MasterStatus) -> Option<String> {
     if status.cluster_id != first.cluster_id {
         return Some(format!(
@@ -48,7 +48,8 @@ fn stranger(first: &MasterStatus, master: &MasterView, status: &MasterStatus) ->
     })
 }
 
-/// From one master that answered, and what each of its members answered.
+/// Assesses the masters from the status of the first one that answered, and the answers of each of
+/// its members.
 pub fn verdict(
     first: &MasterStatus,
     answers: &[(MasterView, Result<MasterStatus, MasterStatusError>)],
@@ -59,12 +60,12 @@ pub fn verdict(
     });
     let latest = members.max_by_key(|status| status.term).unwrap_or(first);
     let leader = leader_of(latest);
-    // As the list below calls it.
+    // Use the same name as the list below.
     let listed = answers.iter().map(|(master, _)| master);
     let leader = leader.map(|leader| listed.clone().find(|m| m.id == leader.id).unwrap_or(leader));
     let voters: Vec<_> = answers.iter().filter(|(m, _)| m.role == "voter").collect();
     let learners = answers.len() - voters.len();
-    // Who answers but follows nobody, or somebody else, is of no use to the leader.
+    // A master that answers but follows no leader, or another one, does not count towards quorum.
     let is_well = |(master, answer): &(MasterView, Result<MasterStatus, MasterStatusError>)| {
         answer.as_ref().is_ok_and(|status| {
             leader.is_some()
@@ -89,7 +90,8 @@ pub fn verdict(
         let how = match answer {
             Ok(status) => stranger(first, master, status)
                 .unwrap_or_else(|| format!("{}, entry {}", status.role, status.committed)),
-            // Advice on how to start a master is for those who look for one.
+            // Omit the advice on starting a master, which is meant for commands that cannot find
+            // one.
             Err(reason) => {
                 let reason = reason.to_string();
                 let cause = without_advice(&reason);
@@ -191,16 +193,16 @@ mod tests {
         let (first, mut answers) = cluster(3, 3, Some("m2:1"));
         let whole = verdict(&first, &answers);
         assert!(whole.healthy, "{whole:?}");
-        // Each master sees the others by names of its own.
+        // Each master knows the others under its own names for them.
         if let Ok(status) = &mut answers[2].1 {
             status.masters[1].address = "localhost:1".to_owned();
         }
         assert_eq!(verdict(&first, &answers), whole);
-        // One master is noted twice.
+        // One master is listed twice.
         answers[2].1 = answers[1].1.clone();
         let twice = verdict(&first, &answers);
         assert!(!twice.healthy && twice.lines[3].contains("m2:1 responds at this address"));
-        // The first one lost its folder.
+        // The first master lost its data directory.
         let (mut lost, leaderless) = (first.clone(), cluster(3, 0, Some("m2:1")).1);
         lost.cluster_id = "other".to_owned();
         answers = leaderless;

@@ -1,4 +1,5 @@
-//! What effects act on: the subscription, waiting requests, streams and background tasks.
+//! The resources that effects act on: the subscription, waiting requests, streams and background
+//! tasks.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeBounds;

@@ -1,16 +1,17 @@
-//! What was stepped and waits for a commit, and how it is divided if the storage rejects a part.
+//! The records and effects that wait for a commit, and how they are divided if the storage rejects
+//! a part.
 
 use crate::runtime::handle::Release;
 use crate::runtime::{Batch, Framework, RequestId, StepOf};
 use crate::store::limits::Cause;
 
-/// What waits for a commit.
+/// An action that waits for a commit.
 pub(super) enum Deferred<F: Framework> {
     Effect(F::Effect),
     Release(Release),
 }
 
-/// Who is told if a batch is rejected.
+/// The origin of a batch, which is notified if the batch is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Origin {
     Request(RequestId),
@@ -19,13 +20,13 @@ pub(super) enum Origin {
     Background,
 }
 
-/// Where a batch starts.
+/// The start of a batch.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Mark {
     pub(super) origin: Origin,
     /// The latest request that was stepped before it.
     pub(super) after_request: RequestId,
-    /// How many of the deferred do not depend on it.
+    /// The number of deferred actions that do not depend on the batch.
     pub(super) n_deferred: usize,
 }
 

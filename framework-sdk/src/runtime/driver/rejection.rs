@@ -1,4 +1,5 @@
-//! Ends a term whose core is ahead of its storage for good, and tells each client its outcome.
+//! Ends a term whose core is permanently ahead of its storage, and reports the outcome to each
+//! client.
 
 use super::pending::{Deferred, Mark, Origin};
 use super::{Driver, End};

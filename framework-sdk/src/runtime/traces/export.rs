@@ -1,4 +1,5 @@
-//! Posts traces to a collector: OTLP over HTTP or HTTPS, in JSON. What it does not take is dropped.
+//! Posts traces to a collector with OTLP over HTTP or HTTPS, in JSON. Traces that it does not
+//! accept are dropped.
 
 use std::time::Duration;
 
@@ -63,7 +64,7 @@ fn head(endpoint: &str) -> Result<Request<()>, TraceExportError> {
     Ok(request.body(())?)
 }
 
-/// Where to put traces; `None`: the environment asks for none.
+/// Starts the exporter and returns its queue, or `None` if the environment configures no export.
 pub(super) fn start(
     service: &str,
     kind: &'static str,

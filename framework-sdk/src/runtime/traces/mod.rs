@@ -1,7 +1,8 @@
 //! OpenTelemetry traces from the submission of an app or of jobs to the first task.
 //!
-//! A framework's loop shows [`Traces`] what it accepts, says and hears anyway. Without an endpoint in
-//! the environment nothing is kept. `spans`: a trace as OTLP has it. `export`: its way to a collector.
+//! A framework's loop passes its submissions, calls and updates to [`Traces`]. Without an endpoint
+//! in the environment, nothing is recorded. `spans` has a trace in OTLP form, and `export` sends it
+//! to a collector.
 
 mod export;
 mod spans;
@@ -15,15 +16,15 @@ use tokio::sync::mpsc;
 
 use spans::Trace;
 
-/// The most submissions that are followed at a time; beyond it the older half is forgotten.
+/// The maximum number of submissions tracked at a time. Beyond it the older half is dropped.
 const OPEN_MAX: usize = 10_000;
 
 /// The submissions of one framework that have no running task yet.
 #[derive(Debug)]
 pub struct Traces {
-    /// When it is full, traces are dropped: no loop waits for a collector.
+    /// The export queue. When it is full, traces are dropped, so no loop waits for a collector.
     finished: Option<mpsc::Sender<Trace>>,
-    /// By what was submitted.
+    /// Keyed by the submission's subject.
     waiting: BTreeMap<String, Trace>,
     starting: BTreeMap<TaskId, Trace>,
 }
@@ -45,8 +46,8 @@ fn launched(operation: &Operation) -> &[Task] {
 }
 
 impl Traces {
-    /// Sends where OpenTelemetry's environment variables say; within a runtime. `kind` is what is
-    /// submitted: "app".
+    /// Exports to the endpoint in OpenTelemetry's environment variables. Call it within a runtime.
+    /// `kind` names the unit that is submitted, such as "app".
     pub fn of_environment(service: &str, kind: &'static str) -> Self {
         let finished = export::start(service, kind).unwrap_or_else(|reason| {
             tracing::warn!(reason = reason.to_string(), "trace export is disabled");
@@ -59,12 +60,12 @@ impl Traces {
         }
     }
 
-    /// Whether anybody gets them.
+    /// Whether traces are exported.
     pub const fn are_wanted(&self) -> bool {
         self.finished.is_some()
     }
 
-    /// `subject` came at `received`, and is durable since `stored`.
+    /// Records that `subject` arrived at `received`, and became durable at `stored`.
     pub fn on_submitted(&mut self, subject: String, received: Timestamp, stored: Timestamp) {
         if self.are_wanted() {
             let trace = Trace {
@@ -77,12 +78,13 @@ impl Traces {
         }
     }
 
-    /// What was submitted is done without a task: a later one is not its first.
+    /// Drops a submission that finished without a task, so that a later task does not count as its
+    /// first.
     pub fn forget(&mut self, subject: &str) {
         self.waiting.remove(subject);
     }
 
-    /// The framework says this to the master; `subject` tells whose a task is.
+    /// Records a call from the framework to the master. `subject` maps a task to its submission.
     pub fn on_call(
         &mut self,
         now: Timestamp,
@@ -106,7 +108,7 @@ impl Traces {
         }
     }
 
-    /// The framework hears this of a task.
+    /// Records a status update that the framework received.
     pub fn on_update(&mut self, now: Timestamp, update: &Update) {
         let has_run = matches!(
             update.state,

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 const KIND_INTERNAL: u8 = 1;
 const STATUS_ERROR: u8 = 2;
 
-/// The way of one submission to its first task.
+/// The timeline of one submission, up to its first task.
 #[derive(Debug, Default)]
 pub(super) struct Trace {
     pub(super) subject: String,
@@ -16,7 +16,7 @@ pub(super) struct Trace {
     pub(super) ended: Timestamp,
     pub(super) agent: String,
     pub(super) task: String,
-    /// Why the task never ran.
+    /// The reason why the task never ran.
     pub(super) failure: Option<String>,
 }
 
@@ -25,7 +25,7 @@ pub(super) fn attribute(key: &str, value: &str) -> Value {
 }
 
 impl Trace {
-    /// The whole, and its three parts. `id` is random.
+    /// The root span and its three children. `id` is random.
     pub(super) fn spans(&self, kind: &str, id: u128) -> [Value; 4] {
         let span_id = |number: u8| format!("{:015x}{number}", id >> 68);
         let span =

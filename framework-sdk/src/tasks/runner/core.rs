@@ -167,8 +167,9 @@ impl RunnerCore {
         self.out.then.push(Action::Respond(id, response));
     }
 
-    /// Submits a task unless it has an outcome, and returns its key. What an earlier process left
-    /// under the key with another definition is replaced: the program or its input has changed.
+    /// Submits a task unless it has an outcome, and returns its key. A different definition that an
+    /// earlier process left under the key is replaced, because the program or its input has
+    /// changed.
     fn on_run(&mut self, task: KeyedTask) -> Result<String, SubmitError> {
         let (key, fingerprint) = (task.key.clone(), task.fingerprint());
         if self

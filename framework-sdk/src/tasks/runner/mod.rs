@@ -28,7 +28,7 @@ use crate::{Config, Sandboxes, SandboxesError, Store};
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long the start waits for any process to lead.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often a master is tried at the start, and an agent that is away.
+/// The number of attempts to reach a master at the start, and to reach a disconnected agent.
 const MASTER_TRIES: u32 = 10;
 const AGENT_TRIES: u32 = 60;
 /// How often a task runs for [`TaskRunner::output`] if its sandbox is lost each time.
@@ -37,8 +37,8 @@ const CONCURRENT_READS: usize = 32;
 /// How much of a failed task's standard error is searched for its last line.
 const STDERR_LEN: u64 = 64 * 1024;
 
-/// Why a call of a [`TaskRunner`] failed. Its `Debug` is the message, because that is what a `main`
-/// prints.
+/// The reason why a call of a [`TaskRunner`] failed. Its `Debug` output is the message, because
+/// that is what a `main` prints.
 #[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum RunnerError {
@@ -74,7 +74,7 @@ pub enum RunnerError {
         key: String,
         /// The file in its sandbox.
         path: String,
-        /// What the agent or the master said.
+        /// The error from the agent or the master.
         cause: SandboxesError,
     },
 }
@@ -215,8 +215,8 @@ impl TaskRunner {
         }
     }
 
-    /// Reads a file of the last attempt's sandbox into memory. It waits about a minute for an agent
-    /// that is away.
+    /// Reads a file of the last attempt's sandbox into memory. It waits about a minute for a
+    /// disconnected agent.
     ///
     /// # Errors
     /// [`RunnerError::Read`].

@@ -82,7 +82,7 @@ pub(crate) struct Process<E: Edge> {
     pub(crate) running: Option<Running<E::Framework>>,
     pub(crate) starts_at: Option<Timestamp>,
     planned_crash: Option<(CrashPoint, Duration)>,
-    /// Why the process exited by itself.
+    /// The reason why the process exited by itself.
     pub(crate) exit_reason: Option<String>,
     /// The latest id, also while the process is down.
     pub(crate) id: Option<FrameworkId>,
@@ -135,7 +135,7 @@ impl<E: Edge> Process<E> {
         id
     }
 
-    /// Runs code of the edge, and then does what it asked for.
+    /// Runs code of the edge, and then performs its calls and notices.
     pub(crate) fn with_edge<T>(
         &mut self,
         world: &mut World<'_>,

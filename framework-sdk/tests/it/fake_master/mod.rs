@@ -1,7 +1,7 @@
-//! A fake master: a real tonic server that says what the test tells it and keeps what it hears.
+//! A fake master: a real tonic server that sends the events that the test specifies, and passes on
+//! the calls that it receives.
 //!
-//! It knows nothing of agents or offers; the real master's behaviour is tested with the real
-//! master.
+//! It has no agents or offers. The real master's behaviour is tested with the real master.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -31,12 +31,12 @@ impl Stream1 {
         self.events.send(Ok(event)).await.unwrap();
     }
 
-    /// Hears SUBSCRIBE and answers with `id`.
+    /// Receives SUBSCRIBE and responds with `id`.
     pub(crate) async fn subscribes(&mut self, id: &str) -> scheduler::Call {
         self.subscribes_with_heartbeat(id, 15.0).await
     }
 
-    /// The same with a heartbeat interval in seconds.
+    /// Like `subscribes`, with a heartbeat interval in seconds.
     pub(crate) async fn subscribes_with_heartbeat(
         &mut self,
         id: &str,
@@ -77,7 +77,7 @@ impl scheduler_server::Scheduler for Service {
     }
 }
 
-/// A fake master on a free port; dies with its runtime or when told.
+/// A fake master on a free port. It stops with its runtime or on request.
 pub(crate) struct FakeMaster {
     pub(crate) address: SocketAddr,
     streams: mpsc::Receiver<Stream1>,
@@ -119,7 +119,7 @@ impl FakeMaster {
         self.streams.try_recv().is_ok()
     }
 
-    /// Stops listening; streams that are open go on.
+    /// Stops listening. Open streams continue.
     pub(crate) fn stop_listening(&self) {
         self.server.abort();
     }

@@ -1,4 +1,5 @@
-//! The real master, and an agent that says what the test tells it: a gRPC client that registers.
+//! The real master, and a scripted agent: a gRPC client that registers and sends what the test
+//! specifies.
 
 use std::path::Path;
 
@@ -31,7 +32,7 @@ impl ScriptedAgent {
         Self::register_at(master, resources, "http://127.0.0.1:5051", None).await
     }
 
-    /// Registers as an agent that serves at `url`; with an id it comes back.
+    /// Registers as an agent that serves at `url`. With an id, it reregisters.
     pub(crate) async fn register_at(
         master: &allotment_master::Running,
         resources: &str,
@@ -73,7 +74,7 @@ impl ScriptedAgent {
         agent
     }
 
-    /// The next message that is no ping.
+    /// The next message other than a ping.
     pub(crate) async fn hears(&mut self) -> master_message::Message {
         loop {
             match self.hear.message().await.unwrap().unwrap().message.unwrap() {
@@ -118,7 +119,7 @@ impl ScriptedAgent {
             .unwrap();
     }
 
-    /// Leaves the cluster for good.
+    /// Leaves the cluster permanently.
     pub(crate) async fn unregisters(self) {
         let message = Some(agent_message::Message::Unregister(allot::Unregister {}));
         self.say

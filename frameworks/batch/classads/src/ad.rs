@@ -8,12 +8,12 @@ use std::sync::Arc;
 use crate::expression::{Expression, write_name};
 use crate::parse::{self, ParseError};
 
-/// The name of an attribute: its letters' case is kept and does not count.
+/// The name of an attribute. Its case is preserved, but ignored in comparisons.
 #[derive(Debug, Clone)]
 pub struct Name(Arc<str>);
 
 impl Name {
-    /// As it was written.
+    /// The name as it was written.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -47,49 +47,49 @@ impl Ord for Name {
     }
 }
 
-/// An ad; clones share what is in it.
+/// An ad. Clones share its contents.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Ad(Arc<BTreeMap<Name, Expression>>);
 
 impl Ad {
-    /// What stands under a name.
+    /// The expression of an attribute.
     pub fn get(&self, name: &str) -> Option<&Expression> {
         self.0.get(&Name::from(name))
     }
 
-    /// Puts an expression under a name, in the place of what was there.
+    /// Sets an attribute, replacing any existing one.
     pub fn insert(&mut self, name: &str, expression: Expression) {
         let name = Name::from(name);
         let all = Arc::make_mut(&mut self.0);
-        // The new spelling counts, too.
+        // Remove the old key first, so that the new spelling is kept.
         all.remove(&name);
         all.insert(name, expression);
     }
 
-    /// All names with what stands under them.
+    /// All attributes with their expressions.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &Expression)> {
         self.0.iter().map(|(name, e)| (name.as_str(), e))
     }
 
-    /// How many there are.
+    /// The number of attributes.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there are none.
+    /// Whether the ad has no attributes.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whether both are one and the same, not only alike.
+    /// Whether both are the same ad, and not merely equal.
     pub(crate) fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
-    /// Reads the old form: `Name = expression`, one a line.
+    /// Parses the old format, with one `Name = expression` per line.
     ///
     /// # Errors
-    /// The first line that is none.
+    /// The first invalid line.
     pub fn from_lines(text: &str) -> Result<Self, ParseError> {
         let mut ad = Self::default();
         for line in text.lines().filter(|line| !line.trim().is_empty()) {

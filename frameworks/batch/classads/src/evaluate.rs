@@ -1,4 +1,4 @@
-//! What expressions are worth, in the ad in which they stand and beside the one that it is matched with.
+//! Evaluates expressions in the context of their own ad and the ad that it is matched with.
 
 use std::sync::Arc;
 
@@ -10,19 +10,19 @@ use crate::maps::UserMaps;
 use crate::operators::{self, Sided};
 use crate::value::{List, Record, Value};
 
-/// The deepest that names and operands lead into each other.
+/// The maximum nesting depth of attribute references and operands.
 const DEPTH_MAX: usize = 300;
-/// Beyond so many operands an expression is an error.
+/// An expression that evaluates more operands than this is an error.
 const STEPS_MAX: u32 = 200_000;
 
-/// What an expression may know of the world.
+/// The external inputs of an evaluation.
 #[derive(Debug, Clone)]
 pub struct Surroundings {
     /// Seconds since 1970.
     pub now: i64,
-    /// In which times are told.
+    /// The time zone for formatting times.
     pub zone: TimeZone,
-    /// `random()` follows from it.
+    /// The seed of `random()`.
     pub chance: u64,
     /// For `userMap`.
     pub maps: UserMaps,
@@ -39,7 +39,7 @@ impl Default for Surroundings {
     }
 }
 
-/// An ad and those around it.
+/// An ad and its enclosing ads.
 #[derive(Debug, Clone)]
 pub(crate) struct Scope(Arc<Level>);
 
@@ -47,7 +47,7 @@ pub(crate) struct Scope(Arc<Level>);
 struct Level {
     ad: Ad,
     around: Option<Scope>,
-    /// `TARGET`; of the outermost.
+    /// The `TARGET` ad. Only the outermost level has one.
     other: Option<Ad>,
 }
 
@@ -68,7 +68,7 @@ impl Scope {
         }))
     }
 
-    /// What stands under a name, in the innermost ad that has it.
+    /// The expression of an attribute, from the innermost ad that has it.
     pub(crate) fn find(&self, name: &str) -> Option<&Expression> {
         let around = || self.0.around.as_ref()?.find(name);
         self.0.ad.get(name).or_else(around)
@@ -82,14 +82,14 @@ impl Scope {
         level
     }
 
-    /// The same from the other side.
+    /// The scope of the `TARGET` ad, with this ad as its target.
     fn turned(&self) -> Option<Self> {
         let root = self.root();
         let other = root.0.other.as_ref()?;
         Some(Self::outermost(other, Some(&root.0.ad)))
     }
 
-    /// As a value that keeps where it stands.
+    /// The ad as a value that keeps its enclosing scope.
     fn value(&self) -> Value {
         Value::Ad(Record {
             ad: self.0.ad.clone(),
@@ -99,19 +99,19 @@ impl Scope {
     }
 }
 
-/// One look at one expression.
+/// The state of one evaluation of an expression.
 #[derive(Debug)]
 pub(crate) struct Evaluation<'a> {
     pub(crate) surroundings: &'a Surroundings,
     steps: u32,
     depth: usize,
-    /// Attributes that are being looked at: one that needs itself is undefined.
+    /// The attributes that are being evaluated. One that refers to itself is undefined.
     path: Vec<(Ad, Arc<str>)>,
     chance: u64,
 }
 
 impl Expression {
-    /// What it is worth in the ad `my`, beside `target`.
+    /// Evaluates the expression in the ad `my`, matched against `target`.
     pub fn evaluate(&self, my: &Ad, target: Option<&Ad>, surroundings: &Surroundings) -> Value {
         let scope = Scope::outermost(my, target);
         Evaluation::new(surroundings).worth(self, Some(&scope))
@@ -123,8 +123,8 @@ fn attribute(name: &str, my: &Ad, target: &Ad, surroundings: &Surroundings) -> O
     Some(expression.evaluate(my, Some(target), surroundings))
 }
 
-/// Whether the job's `Requirements` hold for the machine, and the machine's for the job, where it has
-/// any.
+/// Whether the job's `Requirements` hold for the machine, and the machine's for the job. A missing
+/// `Requirements` holds.
 pub fn matches(job: &Ad, machine: &Ad, surroundings: &Surroundings) -> bool {
     let holds = |my, target| {
         let asked = attribute("Requirements", my, target, surroundings);
@@ -133,7 +133,7 @@ pub fn matches(job: &Ad, machine: &Ad, surroundings: &Surroundings) -> bool {
     holds(job, machine) && holds(machine, job)
 }
 
-/// How much the job likes the machine: `Rank`, or 0 where that is no number.
+/// The job's `Rank` for the machine, or 0 if that is not a number.
 pub fn rank(job: &Ad, machine: &Ad, surroundings: &Surroundings) -> f64 {
     let liked = attribute("Rank", job, machine, surroundings);
     let liked = liked.and_then(|value| value.as_f64());
@@ -151,7 +151,7 @@ impl<'a> Evaluation<'a> {
         }
     }
 
-    /// Some number or other (SplitMix64).
+    /// The next pseudo-random number (SplitMix64).
     pub(crate) fn random(&mut self) -> u64 {
         self.chance = self.chance.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut mixed = self.chance;
@@ -262,7 +262,7 @@ impl<'a> Evaluation<'a> {
         }
     }
 
-    /// A name without an ad before it: the innermost ad that has it, then the other side.
+    /// Resolves an unqualified name: in the innermost ad that has it, then in the `TARGET` ad.
     fn named(&mut self, name: &Arc<str>, scope: Option<&Scope>) -> Value {
         let Some(scope) = scope else {
             return Value::Undefined;
@@ -298,7 +298,7 @@ impl<'a> Evaluation<'a> {
         }
     }
 
-    /// What stands under a name in just this ad.
+    /// Evaluates an attribute of this ad only.
     fn attribute(&mut self, name: &Arc<str>, scope: &Scope) -> Value {
         let Some(expression) = scope.0.ad.get(name) else {
             return Value::Undefined;
@@ -345,7 +345,7 @@ impl<'a> Evaluation<'a> {
         }
     }
 
-    /// What each item of a list is worth.
+    /// Evaluates each item of a list.
     pub(crate) fn items(&mut self, list: &List) -> Vec<Value> {
         let within = list.within.as_ref();
         list.items

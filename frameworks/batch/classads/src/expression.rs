@@ -1,4 +1,4 @@
-//! What was written, and how it is written again.
+//! The syntax tree of expressions, and its formatting.
 
 use std::fmt::{self, Write as _};
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use crate::ad::Ad;
 use crate::parse::{self, ParseError};
 use crate::value::{Value, write_list};
 
-/// What stands between two operands.
+/// A binary operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the operators say it")]
 pub enum Binary {
@@ -35,7 +35,7 @@ pub enum Binary {
 }
 
 impl Binary {
-    /// How it is written, and how closely it binds.
+    /// The operator's symbol and precedence.
     pub(crate) const fn described(self) -> (&'static str, u8) {
         match self {
             Self::Or => ("||", 1),
@@ -63,7 +63,7 @@ impl Binary {
     }
 }
 
-/// What stands before an operand.
+/// A unary operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the operators say it")]
 pub enum Unary {
@@ -73,14 +73,14 @@ pub enum Unary {
     BitNot,
 }
 
-/// An expression; compares as it was written.
+/// An expression. Two expressions are equal if they are formatted the same.
 #[derive(Debug, Clone)]
 pub enum Expression {
-    /// What is worth itself.
+    /// A literal value.
     Literal(Value),
-    /// A name: of the innermost ad that has it.
+    /// A name, resolved in the innermost ad that has it.
     Name(Arc<str>),
-    /// `.name`: of the outermost ad.
+    /// `.name`, resolved in the outermost ad.
     Root(Arc<str>),
     /// `ad.name`
     Of(Box<Expression>, Arc<str>),
@@ -89,12 +89,12 @@ pub enum Expression {
         of: Box<Expression>,
         index: Box<Expression>,
     },
-    /// Before one operand.
+    /// A unary operation.
     Unary(Unary, Box<Expression>),
-    /// Operands of which each follows an operator that binds as closely as the others: long conditions
-    /// are long, not deep.
+    /// Operands joined by operators of equal precedence. A flat list keeps long conditions from
+    /// nesting deeply.
     Chain(Box<Expression>, Vec<(Binary, Expression)>),
-    /// `a ? b : c`; without `b`: `a ?: c`
+    /// `a ? b : c`, or without `b`, `a ?: c`.
     Choice {
         condition: Box<Expression>,
         then: Option<Box<Expression>>,
@@ -111,7 +111,7 @@ pub enum Expression {
 }
 
 impl Expression {
-    /// What is worth this.
+    /// The expression that evaluates to this value.
     pub fn of(value: Value) -> Self {
         match value {
             Value::List(list) => Self::List(list.items),
@@ -120,7 +120,7 @@ impl Expression {
         }
     }
 
-    /// The conditions that must all hold for this to hold, without the parentheses around them.
+    /// The conjuncts of this expression, without their enclosing parentheses.
     pub fn conditions(&self) -> Vec<&Self> {
         match self {
             Self::Group(inside) => inside.conditions(),
@@ -132,14 +132,14 @@ impl Expression {
         }
     }
 
-    /// All names in it that may be of its own ad: those without another one's before them.
+    /// All names in the expression that may refer to its own ad: those not qualified by another ad.
     pub fn names(&self) -> Vec<&str> {
         let mut found = Vec::new();
         self.find_names(&mut found);
         found
     }
 
-    /// The names that it needs of the other side when it stands in `my`.
+    /// The names that the expression needs from the `TARGET` ad when it is evaluated in `my`.
     pub fn names_beyond(&self, my: &Ad) -> Vec<String> {
         crate::functions::references::missing(self, |name| my.get(name))
     }
@@ -192,7 +192,7 @@ impl std::str::FromStr for Expression {
     }
 }
 
-/// A string, or an odd name, between quotes.
+/// Writes a string or an unusual name between quotes.
 pub(crate) fn write_text(f: &mut fmt::Formatter<'_>, text: &str, quote: char) -> fmt::Result {
     f.write_char(quote)?;
     for c in text.chars() {
@@ -209,7 +209,7 @@ pub(crate) fn write_text(f: &mut fmt::Formatter<'_>, text: &str, quote: char) ->
     f.write_char(quote)
 }
 
-/// Words that mean something else than an attribute of that name.
+/// Whether a name is a keyword, which cannot refer to an attribute unquoted.
 pub(crate) fn is_reserved(name: &str) -> bool {
     let reserved = ["true", "false", "undefined", "error", "is", "isnt"];
     reserved.iter().any(|word| name.eq_ignore_ascii_case(word))

@@ -1,14 +1,15 @@
-//! ClassAds, the language of HTCondor: a job's `requirements` and `rank`, the ad in which a machine
-//! says what it is, and whether the two match.
+//! ClassAds, HTCondor's expression language: a job's `requirements` and `rank`, the ad that
+//! describes a machine, and matching between the two.
 //!
-//! - [`expression`]: what was written, and how it is written again. `tokens` and `parse`: reading it.
-//! - [`ad`]: named expressions. [`value`]: what they are worth.
-//! - `evaluate`: names, lists and ads within ads. `operators`, `functions`: one rule each.
-//! - `maps`: what `userMap` looks names up in.
+//! - [`expression`]: the syntax tree and its formatting. `tokens` and `parse`: the lexer and the
+//!   parser.
+//! - [`ad`]: named expressions. [`value`]: the results of evaluation.
+//! - `evaluate`: names, lists and nested ads. `operators`, `functions`: one rule each.
+//! - `maps`: the map files of `userMap`.
 //!
-//! Pure: the time, the time zone and chance come with [`Surroundings`]. Whoever writes an expression
-//! decides what it costs, so its depth and its steps are bounded; beyond them it is an error, as
-//! ClassAds have it.
+//! The crate is pure: the time, the time zone and the random seed come from [`Surroundings`]. An
+//! expression's author controls its cost, so its depth and number of steps are bounded. Beyond
+//! those bounds it evaluates to the ClassAd value `error`.
 
 pub mod ad;
 mod evaluate;

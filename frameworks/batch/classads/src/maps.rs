@@ -1,4 +1,4 @@
-//! What `userMap` looks names up in: HTCondor's map files, a line `* KEY VALUE,VALUE` each.
+//! The maps of `userMap`: HTCondor's map files, with one `* KEY VALUE,VALUE` per line.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ enum Key {
     },
 }
 
-/// Maps by their names; clones share them.
+/// Maps by name. Clones share them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct UserMaps(Arc<BTreeMap<String, Vec<(Key, String)>>>);
 
@@ -52,7 +52,7 @@ impl UserMaps {
     /// Adds the text of a map file.
     ///
     /// # Errors
-    /// The first line that is no entry.
+    /// The first invalid line.
     pub fn add(&mut self, name: &str, text: &str) -> Result<(), UserMapError> {
         let lines = text.lines().map(str::trim).zip(1..);
         let lines = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));

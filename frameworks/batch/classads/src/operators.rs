@@ -1,4 +1,4 @@
-//! What stands between and before operands.
+//! Binary and unary operators.
 
 use std::cmp::Ordering;
 
@@ -34,7 +34,7 @@ pub(crate) fn unary(operator: Unary, value: &Value) -> Value {
     }
 }
 
-/// Every operator but `&&` and `||`, which may not look at their right side.
+/// Applies any operator except `&&` and `||`, which short-circuit.
 pub(crate) fn binary(operator: Binary, left: &Value, right: &Value) -> Value {
     match operator {
         Binary::Is => identical(left, right).map_or(Value::Error, Value::Bool),
@@ -56,7 +56,8 @@ pub(crate) fn binary(operator: Binary, left: &Value, right: &Value) -> Value {
     }
 }
 
-/// Of one type and the same, letters' case included; `None` for two lists or two ads.
+/// Whether two values have the same type and are equal, case-sensitively. `None` for two lists or
+/// two ads.
 pub(crate) fn identical(left: &Value, right: &Value) -> Option<bool> {
     Some(match (left, right) {
         (Value::List(_), Value::List(_)) | (Value::Ad(_), Value::Ad(_)) => return None,
@@ -89,7 +90,7 @@ fn compare(operator: Binary, left: &Value, right: &Value) -> Value {
             }
         },
     };
-    // Without an order they are not equal, and nothing else.
+    // Unordered values satisfy only `!=`.
     Value::Bool(match operator {
         Binary::Equal => order == Some(Ordering::Equal),
         Binary::Unequal => order != Some(Ordering::Equal),
@@ -123,7 +124,7 @@ fn arithmetic(operator: Binary, left: &Value, right: &Value) -> Option<Value> {
         Binary::Add => a + b,
         Binary::Subtract => a - b,
         Binary::Multiply => a * b,
-        // Of all that 0 divides, only this is refused.
+        // Of all divisions by 0, only one that gives positive infinity is an error.
         Binary::Divide if quotient != f64::INFINITY => quotient,
         _ => return None,
     }))
@@ -159,7 +160,7 @@ fn bits(operator: Binary, left: &Value, right: &Value) -> Value {
     let (Value::Int(a), Value::Int(b)) = (left, right) else {
         return Value::Error;
     };
-    // As many places as fit into 64.
+    // The shift count is taken modulo 64.
     let places = u32::try_from(b & 63).unwrap_or_default();
     Value::Int(match operator {
         Binary::BitOr => a | b,

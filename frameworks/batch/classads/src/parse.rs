@@ -1,4 +1,4 @@
-//! Tokens into expressions.
+//! Parses tokens into expressions.
 
 use std::sync::Arc;
 
@@ -7,18 +7,18 @@ use crate::expression::{Binary, Expression, Unary};
 use crate::tokens::{Token, tokens};
 use crate::value::Value;
 
-/// The longest text that is read.
+/// The maximum length of the input.
 const LEN_MAX: usize = 256 * 1024;
-/// The deepest nesting that is followed.
+/// The maximum nesting depth.
 const DEPTH_MAX: usize = 100;
 
-/// Why a text is no expression.
+/// A syntax error in an expression.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{problem}, at character {}", .at + 1)]
 pub struct ParseError {
-    /// The byte.
+    /// The byte offset.
     pub at: usize,
-    /// What is wrong there.
+    /// The problem at that position.
     pub problem: String,
 }
 
@@ -46,7 +46,7 @@ pub(crate) fn attribute(line: &str) -> Result<(String, Expression), ParseError> 
 
 struct Parser {
     tokens: std::iter::Peekable<std::vec::IntoIter<(usize, Token)>>,
-    /// Where the text ends.
+    /// The length of the input.
     len: usize,
     depth: usize,
 }
@@ -94,7 +94,7 @@ impl Parser {
         self.wrong(&format!("`{sign}`"))
     }
 
-    /// One level deeper, as long as there are any.
+    /// Runs `read` one nesting level deeper, unless the depth limit is reached.
     fn deeper<T>(
         &mut self,
         read: impl FnOnce(&mut Self) -> Result<T, ParseError>,
@@ -168,10 +168,10 @@ impl Parser {
         })
     }
 
-    /// Operands and operators that bind at least so closely.
+    /// Parses operands joined by operators of at least this precedence.
     fn chain(&mut self, least: u8) -> Parsed {
         let mut left = self.unary()?;
-        // How closely the operators of the chain bind that `left` is.
+        // The precedence of the operators in `left`, if it is a chain.
         let mut of = None;
         while let Some(operator) = self.operator() {
             let binds = operator.described().1;
@@ -287,7 +287,7 @@ impl Parser {
         })
     }
 
-    /// Expressions between commas, up to this sign.
+    /// Parses comma-separated expressions up to the symbol `end`.
     fn items(&mut self, end: &str) -> Result<Vec<Expression>, ParseError> {
         let mut all = Vec::new();
         if self.takes(end) {

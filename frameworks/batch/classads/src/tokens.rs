@@ -1,4 +1,4 @@
-//! Text into tokens.
+//! Splits text into tokens.
 
 use std::sync::Arc;
 
@@ -9,21 +9,21 @@ pub(crate) enum Token {
     Int(i64),
     Real(f64),
     Text(Arc<str>),
-    /// A word as it stands there.
+    /// An unquoted word, as written.
     Word(Arc<str>),
-    /// A name between single quotes: never a keyword.
+    /// A name between single quotes, which is never a keyword.
     Quoted(Arc<str>),
     Sign(&'static str),
 }
 
-/// The longest first.
+/// Operators and punctuation, longest first.
 const SIGNS: [&str; 36] = [
     "=?=", "=!=", ">>>", "==", "!=", "<=", ">=", "&&", "||", "<<", ">>", "?:", "?", ":", "|", "^",
     "&", "<", ">", "+", "-", "*", "/", "%", "!", "~", "(", ")", "{", "}", "[", "]", ",", ";", "=",
     ".",
 ];
 
-/// All tokens, each with the byte at which it begins.
+/// All tokens, each with its byte offset.
 pub(crate) fn tokens(text: &str) -> Result<Vec<(usize, Token)>, ParseError> {
     let mut all = Vec::new();
     let mut at = 0;
@@ -112,7 +112,7 @@ fn number(rest: &str, at: usize) -> Result<(Token, usize), ParseError> {
     if text.len() > 1 && text.starts_with('0') {
         return Err(ParseError::new(at, "an integer cannot start with 0"));
     }
-    // One more than fits, for the smallest number behind its sign.
+    // Allow one more than `i64::MAX`, for the smallest integer after its minus sign.
     let number = text.parse::<u64>().ok().filter(|n| *n <= 1 << 63);
     let number = number.ok_or_else(|| ParseError::new(at, "the number does not fit in 64 bits"))?;
     let number = number.cast_signed();
@@ -155,7 +155,7 @@ fn quoted(rest: &str, quote: char, at: usize) -> Result<(Token, usize), ParseErr
             'f' => '\u{c}',
             '0'..='7' => {
                 let mut code = escaped.to_digit(8).unwrap_or_default();
-                // \377 is the last one.
+                // The highest octal escape is \377.
                 for _ in 0..2 {
                     let next = chars.peek().and_then(|(_, c)| c.to_digit(8));
                     let Some(digit) = next.filter(|digit| code * 8 + digit < 256) else {

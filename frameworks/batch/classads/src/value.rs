@@ -1,4 +1,4 @@
-//! What expressions are worth.
+//! The values of expressions.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,59 +7,59 @@ use crate::ad::Ad;
 use crate::evaluate::Scope;
 use crate::expression::{Expression, write_text};
 
-/// What an expression is worth.
+/// The value of an expression.
 #[derive(Debug, Clone, Default)]
 pub enum Value {
-    /// Something that it needs is not there.
+    /// An attribute that the expression needs is missing.
     #[default]
     Undefined,
-    /// It makes no sense.
+    /// The expression is invalid for its operands.
     Error,
     /// `true` or `false`.
     Bool(bool),
-    /// 64 bits; wraps around.
+    /// A 64-bit integer with wrapping arithmetic.
     Int(i64),
-    /// Double.
+    /// A double.
     Real(f64),
     /// A string.
     Text(Arc<str>),
-    /// Expressions in their order.
+    /// An ordered list of expressions.
     List(List),
     /// Named expressions.
     Ad(Record),
-    /// A moment.
+    /// An absolute time.
     Time(Moment),
-    /// Seconds between two moments.
+    /// A relative time in seconds.
     Span(f64),
 }
 
-/// A moment, and where it was told.
+/// An absolute time with its UTC offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Moment {
-    /// Since 1970, in UTC.
+    /// Seconds since 1970, in UTC.
     pub seconds: i64,
-    /// East of Greenwich, in seconds.
+    /// The offset east of Greenwich, in seconds.
     pub offset: i32,
 }
 
-/// A list; its items are worth something when they are looked at.
+/// A list whose items are evaluated lazily.
 #[derive(Debug, Clone)]
 pub struct List {
     pub(crate) items: Arc<[Expression]>,
     pub(crate) within: Option<Scope>,
 }
 
-/// An ad, and the one that it stands in.
+/// An ad with its enclosing scope.
 #[derive(Debug, Clone)]
 pub struct Record {
     pub(crate) ad: Ad,
     pub(crate) around: Option<Scope>,
-    /// What it is matched with.
+    /// The ad that it is matched with.
     pub(crate) other: Option<Ad>,
 }
 
 impl Record {
-    /// What is in it.
+    /// The ad's attributes.
     pub const fn ad(&self) -> &Ad {
         &self.ad
     }
@@ -79,7 +79,7 @@ impl Value {
         Self::Text(text.as_ref().into())
     }
 
-    /// As a condition: numbers other than 0 hold.
+    /// The value as a condition. Numbers other than 0 are true.
     pub fn as_bool(&self) -> Option<bool> {
         match self {
             Self::Bool(is) => Some(*is),
@@ -89,7 +89,7 @@ impl Value {
         }
     }
 
-    /// As a number; `true` is 1.
+    /// The value as a number. `true` is 1.
     #[expect(clippy::cast_precision_loss, reason = "as ClassAds do")]
     pub fn as_f64(&self) -> Option<f64> {
         match self {
@@ -100,7 +100,7 @@ impl Value {
         }
     }
 
-    /// Its whole number, where it is one.
+    /// The value as an integer, if it is an integer or a boolean.
     pub fn as_i64(&self) -> Option<i64> {
         match self {
             Self::Bool(is) => Some(i64::from(*is)),
@@ -109,12 +109,12 @@ impl Value {
         }
     }
 
-    /// Undefined, or an error: what most functions pass on.
+    /// Whether the value is undefined or an error, which most functions propagate.
     pub(crate) const fn is_nothing(&self) -> bool {
         matches!(self, Self::Undefined | Self::Error)
     }
 
-    /// As functions on text see it: strings as they are, everything else as it is written.
+    /// The value as string functions see it: a string unchanged, and anything else formatted.
     pub(crate) fn to_text(&self) -> String {
         match self {
             Self::Text(text) => text.to_string(),
@@ -128,7 +128,7 @@ impl Value {
     }
 }
 
-/// 16 digits and an exponent of two at least, so that nothing is lost.
+/// Writes 16 digits and an exponent of at least two digits, to keep the precision.
 pub(crate) fn write_real(f: &mut fmt::Formatter<'_>, x: f64) -> fmt::Result {
     if x == 0.0 {
         return f.write_str(if x.is_sign_negative() { "-0.0" } else { "0.0" });
@@ -149,7 +149,7 @@ pub(crate) fn write_real(f: &mut fmt::Formatter<'_>, x: f64) -> fmt::Result {
     write!(f, "{digits}E{sign}{exponent:0>2}")
 }
 
-/// `1+02:03:04`, or without what is 0 before it when `short`.
+/// Formats `1+02:03:04`, without leading zeros if `short`.
 pub(crate) fn span(seconds: f64, short: bool) -> String {
     #[expect(clippy::cast_possible_truncation, reason = "saturates")]
     let whole = seconds.abs() as i64;
@@ -182,7 +182,7 @@ impl fmt::Display for Moment {
     }
 }
 
-/// As it would be written.
+/// Formats the value in ClassAd syntax.
 impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

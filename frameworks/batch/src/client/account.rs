@@ -4,7 +4,7 @@ use allotment_proto::allot::{AccountView, ListAccountsRequest, SetAccountRequest
 
 use super::Batch;
 
-/// All accounts, the one with the best priority first.
+/// Lists all accounts, best priority first.
 pub async fn all(batch: &mut Batch) -> anyhow::Result<Vec<AccountView>> {
     let answer = batch.client.list_accounts(ListAccountsRequest {}).await;
     let answer = answer.map_err(|s| batch.refused(&s))?.into_inner();

@@ -1,4 +1,4 @@
-//! Files that people wrote, read as they saved them.
+//! Reading of user-written text files.
 
 use std::path::Path;
 
@@ -6,10 +6,11 @@ use allotment_types::text;
 
 use super::Failure;
 
-/// The text of a file, whatever editor saved it; `what` names it in a refusal, as "the scenario".
+/// Reads a text file in any encoding that editors commonly use. `what` names the file in errors,
+/// for example "the scenario".
 ///
 /// # Errors
-/// [`Failure::Usage`] with the file and what is wrong with it.
+/// [`Failure::Usage`] with the path and the cause.
 pub(crate) fn text(what: &str, file: &Path) -> Result<String, Failure> {
     let refused =
         |why: String| Failure::Usage(format!("cannot read {what} {}: {why}", file.display()));
@@ -18,7 +19,7 @@ pub(crate) fn text(what: &str, file: &Path) -> Result<String, Failure> {
     Ok(text.into_owned())
 }
 
-/// The folder and last part of a program's path, as tables show it.
+/// The last component of a program's path, as shown in tables.
 pub(crate) fn base_name(path: &str) -> &str {
     Path::new(path)
         .file_name()

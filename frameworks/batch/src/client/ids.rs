@@ -1,13 +1,13 @@
-//! Job ids as people write them.
+//! Parsing of job ids.
 
 use allotment_proto::allot::JobId;
 
 use super::Failure;
 
-/// `12` is a cluster, `12.3` one of its jobs.
+/// Parses a job id: `12` is a cluster and `12.3` is one of its jobs.
 ///
 /// # Errors
-/// [`Failure::Usage`]: it is neither.
+/// [`Failure::Usage`] if the text is neither.
 pub fn parse(text: &str) -> Result<(u32, Option<u32>), Failure> {
     let wrong = || {
         Failure::Usage(format!(
@@ -21,7 +21,7 @@ pub fn parse(text: &str) -> Result<(u32, Option<u32>), Failure> {
     }
 }
 
-/// One job; of a cluster, its first.
+/// Parses the id of one job. A cluster id means the cluster's first job.
 pub fn one(text: &str) -> Result<JobId, Failure> {
     let (cluster, proc) = parse(text)?;
     Ok(JobId {

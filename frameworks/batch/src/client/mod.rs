@@ -1,12 +1,14 @@
-//! The submitting side of the queue: a typed client, and what commands need from their caller.
+//! The submitting side of the queue: a typed client, and the interfaces that commands need from
+//! their caller.
 //!
 //! - this file: the client. The caller finds the queue and opens the channel ([`Connect`]).
-//! - [`submit`]: sends the jobs of a submit file. `spool`: files to and from a queue on another machine.
+//! - [`submit`]: sends the jobs of a submit file. `spool`: file transfer to and from a remote
+//!   queue.
 //! - [`account`]: fair-share accounts. `ids`: job ids. `files`: text files.
-//! - `output`: where commands print ([`Output`]).
+//! - `output`: the destination of command output ([`Output`]).
 //!
 //! Errors are [`anyhow::Error`]s, because they include those of the caller's connection and output.
-//! A [`Failure`] in the chain tells wrong usage and missing things from other errors.
+//! A [`Failure`] in the chain distinguishes usage and not-found errors from others.
 
 pub mod account;
 pub(crate) mod files;
@@ -25,13 +27,13 @@ pub(crate) use allotment_security::accounts::current_user as user;
 pub use ids::{one, parse};
 pub use output::{Output, Tone};
 
-/// The errors that a caller may want to tell from others.
+/// The errors that a caller may want to handle separately.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
     /// An option, an argument or an input file is wrong and nothing was done.
     #[error("{0}")]
     Usage(String),
-    /// What was named does not exist.
+    /// The named object does not exist.
     #[error("{0}")]
     NotFound(String),
 }
@@ -42,7 +44,7 @@ pub trait Connect {
     fn connect(&self) -> LocalBoxFuture<'_, anyhow::Result<Batch>>;
 }
 
-/// Says with each call which Unix user makes it.
+/// An interceptor that adds the calling Unix user's name to each request.
 #[derive(Debug, Clone)]
 pub struct AsUser(BinaryMetadataValue);
 
@@ -64,7 +66,7 @@ pub type Client = BatchClient<InterceptedService<Channel, AsUser>>;
 /// Turns the status of a failed call into an error, given the queue's address.
 pub type Explain = fn(&str, &tonic::Status) -> anyhow::Error;
 
-/// A client of the batch framework, and where it is.
+/// A client of the batch framework, with the framework's URL.
 #[derive(Debug)]
 pub struct Batch {
     pub client: Client,

@@ -1,6 +1,6 @@
-//! Where commands print. The caller owns the terminal.
+//! The destination of command output. The caller owns the terminal.
 
-/// What a line means, which decides its colour.
+/// The status that a line reports, which determines its colour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tone {
     Plain,
@@ -19,7 +19,7 @@ pub trait Output: Send + Sync {
     fn note(&self, what: &str);
     /// Prints an error that does not stop the command on stderr.
     fn complain(&self, what: &str);
-    /// Text from other users as one line that is safe to print on a terminal.
+    /// Sanitizes text from other users into one line that is safe to print on a terminal.
     fn readable(&self, text: &str) -> String;
     /// `text` in the colour of `tone`, if `colours` is true.
     fn paint(&self, text: &str, tone: Tone, colours: bool) -> String;

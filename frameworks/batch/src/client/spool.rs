@@ -1,4 +1,4 @@
-//! Files to and from a queue that does not see this machine's.
+//! File transfer to and from a queue that does not share this machine's file system.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read as _, Write as _};
@@ -16,10 +16,10 @@ use crate::pieces::{self, PIECE, Pieces};
 use crate::submit::spec;
 use crate::table::{ROWS_FILE, ROWS_SPOOL};
 
-/// The most pieces of one call; each may cost the queue a write to its disk.
+/// The maximum number of chunks per call. Each may cost the queue a disk write.
 const PIECES_MAX: usize = 200;
 
-/// All that the jobs of a cluster read here.
+/// The local input paths of all jobs in a cluster.
 fn inputs(cluster: &ClusterSubmission) -> BTreeSet<String> {
     let mut paths = BTreeSet::new();
     for run in &cluster.procs {
@@ -31,7 +31,8 @@ fn inputs(cluster: &ClusterSubmission) -> BTreeSet<String> {
     paths
 }
 
-/// Sends the inputs of a cluster that has its number, and says so in it.
+/// Uploads the input files of a cluster whose id is assigned, and records the spool in its
+/// template.
 pub(super) async fn send(batch: &mut Batch, cluster: &mut ClusterSubmission) -> anyhow::Result<()> {
     let spool = cluster.cluster().to_string();
     let mut all = inputs(cluster).into_iter().flat_map(|path| {
@@ -78,7 +79,7 @@ pub(super) async fn send_rows(
         let spool = table
             .spool
             .insert(format!("{ROWS_SPOOL}{id}x{}", table.first));
-        // A short piece ends the file, even an empty one.
+        // A short chunk, even an empty one, marks the end of the file.
         let piece = |offset: usize| FilePiece {
             path: ROWS_FILE.to_owned(),
             mode: 0o600,
@@ -99,7 +100,8 @@ pub(super) async fn send_rows(
     Ok(())
 }
 
-/// Brings what a job left to the places that its submit file names; the refusal, when it is another's.
+/// Downloads a job's output to the paths in its submit file. Returns the permission error if the
+/// job belongs to another user.
 pub(crate) async fn fetch(batch: &mut Batch, job: JobId) -> anyhow::Result<Option<tonic::Status>> {
     let mut pieces = match batch.client.fetch_output(ShowJobRequest { job }).await {
         Err(status) if status.code() == tonic::Code::PermissionDenied => return Ok(Some(status)),
@@ -135,7 +137,7 @@ fn put(piece: &FilePiece, job: JobId) -> io::Result<()> {
             log.write_all(piece.data())
         };
     }
-    // Links and devices stay what they are.
+    // Write through symlinks and to devices instead of replacing them.
     let place = path.canonicalize().unwrap_or_else(|_| PathBuf::from(path));
     if place.exists() && !place.is_file() {
         return std::fs::write(place, piece.data());

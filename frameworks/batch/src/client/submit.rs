@@ -1,4 +1,5 @@
-//! Submit files: read and checked here, as `condor_submit` does, and then sent to the queue.
+//! Submission: the client parses and validates submit files, as `condor_submit` does, and then
+//! sends the jobs to the queue.
 
 use std::io::Read as _;
 use std::path::Path;
@@ -13,8 +14,8 @@ use prost::Message as _;
 use super::{Batch, Failure, user};
 use crate::submit::{self, Form, Machine, Submission, SubmitError};
 
-/// Submits the jobs of a file after a first look at it: only then the number of its clusters is known,
-/// and their ids matter to `$(ClusterId)`.
+/// Reserves cluster ids, expands the file again and submits its jobs. A first expansion is needed
+/// to count the clusters, and the second to give `$(ClusterId)` its real value.
 pub async fn submitted(
     batch: &mut Batch,
     source: &Source,
@@ -55,7 +56,8 @@ pub async fn submitted(
     send(batch, submission.clusters).await
 }
 
-/// Programs such as Parsl ask for no memory, as many pools let jobs take more than that.
+/// Lets a job without a memory request retry with more memory. Programs such as Parsl request none,
+/// because many pools let jobs exceed their request.
 pub(crate) fn let_grow(spec: &mut JobSpec) {
     const RETRY: &str = "RetryRequestMemory";
     let mut policies = spec.policies.iter().flat_map(|list| &list.items);
@@ -73,7 +75,7 @@ pub(crate) fn let_grow(spec: &mut JobSpec) {
     }
 }
 
-/// The jobs of a submit file, in clusters that are numbered from `first`.
+/// Expands a submit file into clusters that are numbered from `first`.
 pub fn expand(source: &Source, first: u32, form: Form) -> anyhow::Result<Submission> {
     submit::expand_as(
         form,
@@ -86,7 +88,7 @@ pub fn expand(source: &Source, first: u32, form: Form) -> anyhow::Result<Submiss
     .map_err(|error| Failure::Usage(mistakes(&source.name, &error)).into())
 }
 
-/// Submits clusters, all or none.
+/// Submits clusters atomically.
 pub async fn send(
     batch: &mut Batch,
     clusters: Vec<ClusterSubmission>,
@@ -107,13 +109,14 @@ pub struct Source {
     pub(crate) text: String,
     /// Its path, for messages.
     pub name: String,
-    /// Its files are sent to the queue.
+    /// Whether input files are uploaded to the queue.
     pub(crate) spools: bool,
-    /// Jobs that say nothing of memory get a second try with more.
+    /// Whether jobs without a memory request are retried with more memory.
     pub(crate) grows: bool,
     /// Its jobs are materialized late even without a limit.
     pub(crate) is_factory: bool,
-    /// Its relative paths start in the current folder, as `condor_submit` has it.
+    /// The submit environment. Relative paths resolve against the current directory, as in
+    /// `condor_submit`.
     machine: Machine,
 }
 
@@ -150,7 +153,7 @@ impl Source {
     }
 }
 
-/// All that is wrong with a file, a line each.
+/// Formats all errors in a file, one per line.
 fn mistakes(name: &str, error: &SubmitError) -> String {
     if error.more.is_empty() {
         return format!("{name}, {error}");
@@ -160,8 +163,8 @@ fn mistakes(name: &str, error: &SubmitError) -> String {
     format!("{name} has {n} errors:\n  {lines}")
 }
 
-/// A submit file with lines before it, and others before its first `queue`; with one at its end where
-/// it has none and `queues` says so.
+/// Builds a submit file from `text`, with `before` at the start and `appended` before the first
+/// `queue`. If `queues` is set and there is no `queue`, adds one at the end.
 pub(crate) fn assembled(
     before: &[String],
     text: &str,

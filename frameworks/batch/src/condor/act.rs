@@ -15,7 +15,7 @@ use super::{Pool, Tool};
 use crate::client::{Batch, Failure, Output, parse};
 use crate::submit::edit;
 
-/// What they take.
+/// The options of these commands.
 pub(super) const OPTIONS: &[(&str, Takes)] = &[
     ("all", Takes::Nothing),
     ("constraint", Takes::Words(1)),
@@ -27,7 +27,8 @@ pub(super) const OPTIONS: &[(&str, Takes)] = &[
     ("owner", Takes::Words(1)),
 ];
 
-/// What is done, in the words that programs look for: "marked for removal", and "find/remove".
+/// The phrases for an action, as programs expect them in the output: for example "marked for
+/// removal" and "find/remove".
 fn words_for(tool: Tool) -> (&'static str, &'static str, &'static str) {
     match tool {
         Tool::Remove => (
@@ -102,7 +103,8 @@ pub(super) async fn run(
         let selection = if constraint.is_some() {
             let mut chosen = Chosen::of(words, false)?;
             if tool == Tool::Qedit {
-                // Its other words are attributes and values.
+                // The positional arguments of `condor_qedit` are attributes and values, not a
+                // selection.
                 (chosen.selection, chosen.owners) = (None, Vec::new());
             }
             matching(&mut batch, tool, chosen).await?
@@ -241,10 +243,10 @@ impl Act {
             Ok(answer) => {
                 let answer = answer.into_inner();
                 matched = answer.changed + answer.unchanged;
-                // Whatever was so already is as it should be.
+                // An edit also succeeds if the jobs already had the value.
                 answer.changed > 0 || (self.changes.is_some() && answer.unchanged > 0)
             }
-            // A removed job is gone at once, so nothing is left to force.
+            // A removed job leaves the queue immediately, so `-forcex` has nothing left to do.
             Err(status) if status.code() == tonic::Code::NotFound => {
                 self.is_forced && last_end(batch, selection).await?.is_some()
             }
@@ -304,8 +306,8 @@ async fn matching(
     Ok(selection)
 }
 
-/// What all jobs of a cluster have in common. A constraint that this satisfies also means the jobs
-/// that are not materialized yet.
+/// The attributes that all jobs of a cluster share. A constraint that this ad satisfies also
+/// selects the jobs that are not yet materialized.
 fn cluster_ad(job: &Ad) -> Ad {
     const SHARED: [&str; 6] = [
         "ClusterId",
@@ -379,7 +381,7 @@ async fn raise(batch: &mut Batch, selection: JobSelection, by: i32) -> anyhow::R
     Ok(is_any)
 }
 
-/// `condor_prio -p 5 12`, and `condor_prio +5 12` of old.
+/// Parses `condor_prio -p 5 12` and the older form `condor_prio +5 12`.
 fn priority(words: &Words) -> Result<JobSpec, Failure> {
     let said = words.value("p").or_else(|| {
         let mut rest = words.rest.iter().map(String::as_str);

@@ -20,7 +20,7 @@ pub(super) struct Totals {
 }
 
 impl Totals {
-    /// Its materialized, unfinished jobs.
+    /// Counts the materialized, unfinished jobs of a cluster.
     pub(super) fn of(cluster: &JobClusterView) -> Self {
         Self {
             idle: cluster.idle.saturating_sub(cluster.unmaterialized()),

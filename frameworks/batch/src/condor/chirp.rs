@@ -39,7 +39,7 @@ impl Queue {
         let [url, task_id, token] = value.split(' ').collect::<Vec<_>>()[..] else {
             bail!("{CHIRP_VARIABLE} is not set; condor_chirp works only inside a job");
         };
-        // The job's token is all that it shows, whatever credentials its user has.
+        // Authenticate only with the job's token, never with its user's credentials.
         let credentials = match std::env::var(CHIRP_CA_VARIABLE) {
             Ok(pem) => Credentials::new(Material::from_pem(&pem)?)?,
             Err(_) => Credentials::none(),
@@ -122,7 +122,7 @@ impl Queue {
     }
 }
 
-/// Runs the command with its arguments, which are not options of the usual kind.
+/// Runs the command. Its arguments do not use the common option syntax.
 pub(super) async fn run(
     connector: &dyn Connector,
     output: &dyn Output,

@@ -1,4 +1,4 @@
-//! Which jobs a command means, and as much of their ads as it looks at.
+//! Job selection for commands, with ads reduced to the attributes that a command needs.
 
 use allotment_classads::{Ad, Expression, Surroundings, Value};
 use allotment_proto::allot::{
@@ -11,24 +11,24 @@ use super::words::Words;
 use crate::client::{Batch, parse, user};
 use crate::core::job_ad;
 
-/// Which jobs are meant.
+/// The jobs that a command selects.
 #[derive(Debug)]
 pub(super) struct Chosen {
     pub(super) selection: Option<JobSelection>,
     pub(super) owners: Vec<String>,
     pub(super) constraint: Option<Expression>,
     pub(super) now: i64,
-    /// Nothing was named, so the user's own jobs are meant.
+    /// The command line selected nothing, so the user's own jobs are the default.
     pub(super) is_own_by_default: bool,
-    /// None: any.
+    /// The job states to select. Empty means any.
     states: Vec<String>,
-    /// The attributes that are looked at; `None`: all.
+    /// The attributes that are needed. `None` means all.
     names: Option<Vec<String>>,
 }
 
 impl Chosen {
-    /// Numbers and owners among the words, and `-constraint`; without any of them one's own, where
-    /// `own` says so.
+    /// Builds the filter from job ids and owners in the arguments and from `-constraint`. If there
+    /// are none and `own` is set, selects the user's own jobs.
     pub(super) fn of(words: &Words, own: bool) -> anyhow::Result<Self> {
         let mut selection = JobSelection::default();
         let mut owners: Vec<String> = words
@@ -82,7 +82,7 @@ impl Chosen {
         })
     }
 
-    /// Leaves out of ads what neither the constraint nor this printer looks at.
+    /// Restricts ads to the attributes that the constraint or this printer references.
     pub(super) fn narrow(&mut self, printer: Option<&Printer>) {
         let printed = printer.map_or_else(|| Some(Vec::new()), Printer::names);
         self.names = printed
@@ -90,7 +90,7 @@ impl Chosen {
             .map(|(a, b)| [a, b].concat());
     }
 
-    /// Keeps the attributes that these expressions look at, after [`Self::narrow`].
+    /// Also keeps the attributes that these expressions reference. Call it after [`Self::narrow`].
     pub(super) fn keep_attributes_of(&mut self, expressions: &[Expression]) {
         let both = self.names.take().zip(print::names(expressions));
         self.names = both.map(|(a, b)| [a, b].concat());
@@ -108,14 +108,14 @@ impl Chosen {
         self.states.is_empty() || self.states.iter().any(|one| one == state)
     }
 
-    /// Whether either all jobs of a cluster are meant or none.
+    /// Whether the filter selects only whole clusters.
     pub(super) fn has_whole_clusters(&self) -> bool {
         self.constraint.is_none()
             && self.states.is_empty()
             && self.selection.as_ref().is_none_or(|s| s.jobs.is_empty())
     }
 
-    /// The clusters that are meant, given [`Self::has_whole_clusters`].
+    /// The selected clusters. Requires [`Self::has_whole_clusters`].
     pub(super) fn clusters<'a>(
         &self,
         all: &'a [JobClusterView],
@@ -176,7 +176,7 @@ fn union(ids: &JobSelection, owners: &[String]) -> String {
         .join(" || ")
 }
 
-/// Unfinished jobs, a page at a time, with their ads; goes on while `take` wants more.
+/// Passes unfinished jobs and their ads to `take`, a page at a time, until it returns `false`.
 pub(super) async fn pages(
     batch: &mut Batch,
     chosen: &Chosen,
@@ -186,7 +186,7 @@ pub(super) async fn pages(
         selection: chosen.selection.clone(),
         whole: Some(chosen.needs_descriptions()),
         states: chosen.states.clone(),
-        // The first answer comes at once.
+        // A small first page returns quickly.
         limit: Some(200),
         ..ListJobsRequest::default()
     };
@@ -202,7 +202,7 @@ pub(super) async fn pages(
             proc: job.proc,
         });
         request.limit = None;
-        // The next page is on its way while this one is dealt with.
+        // Fetch the next page while this one is processed.
         next = page.more.then(|| ask(&request));
         tokio::task::yield_now().await;
         let ads = page.jobs.into_iter().map(|view| {
@@ -276,7 +276,7 @@ pub(super) async fn left(batch: &mut Batch, chosen: &Chosen) -> anyhow::Result<V
     Ok(left)
 }
 
-/// Of these jobs the one that ended last.
+/// The selected job that finished most recently.
 pub(super) async fn last_end(
     batch: &mut Batch,
     selection: JobSelection,

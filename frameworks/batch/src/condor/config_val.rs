@@ -1,4 +1,4 @@
-//! `condor_config_val`: the HTCondor parameters that have a true value here.
+//! `condor_config_val`: the HTCondor parameters that have a meaningful value in Allotment.
 //!
 //! There are no configuration files. A value is detected, or set by a `_CONDOR_NAME` variable.
 
@@ -15,7 +15,7 @@ use crate::dag::rescue;
 use crate::dag::runner::SCRIPTS_MAX;
 use crate::submit::branches::VERSION;
 
-/// Its options.
+/// The options of `condor_config_val`.
 pub(super) const OPTIONS: &[(&str, Takes)] = &[
     ("verbose", Takes::Nothing),
     ("dump", Takes::Nothing),

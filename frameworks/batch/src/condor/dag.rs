@@ -1,4 +1,4 @@
-//! `condor_submit_dag`: a job that runs a graph.
+//! `condor_submit_dag`: submits a job that runs a DAG.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -11,7 +11,7 @@ use crate::dag::rescue;
 use crate::dag::runner::{Args, Journal, check, graph_submission, remove_if_present};
 use crate::submit::Form;
 
-/// What it takes.
+/// The options of `condor_submit_dag`.
 pub(super) const OPTIONS: &[(&str, Takes)] = &[
     ("force", Takes::Nothing),
     ("no_submit", Takes::Nothing),
@@ -164,7 +164,8 @@ async fn submit(ctx: &dyn Pool, name: &str) -> anyhow::Result<u32> {
     Ok(clusters.first().map_or(0, |cluster| cluster.cluster))
 }
 
-/// Deals with the files of earlier runs, and returns the rescue file that this run starts from.
+/// Handles the files of earlier runs and returns the number of the rescue file that this run starts
+/// from.
 ///
 /// # Errors
 /// The DAG is running, or it was submitted before and no option or rescue file permits another run.

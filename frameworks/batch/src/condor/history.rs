@@ -13,7 +13,7 @@ use super::userlog;
 use super::words::{Takes, Words};
 use crate::client::{Batch, Output, parse};
 
-/// Its options, besides those of [`Printer`].
+/// The options of `condor_history`, in addition to those of [`Printer`].
 pub(super) const OPTIONS: &[(&str, Takes)] = &[
     ("constraint", Takes::Words(1)),
     ("match", Takes::Words(1)),

@@ -15,7 +15,7 @@ use super::{Pool, hostname};
 use crate::client::Output;
 use crate::core::{machine, scalar};
 
-/// What it takes.
+/// The options of `condor_status`.
 pub(super) const OPTIONS: &[(&str, Takes)] = &[
     ("constraint", Takes::Words(1)),
     ("compact", Takes::Nothing),
@@ -61,7 +61,7 @@ fn described(agent: &AgentView) -> Ad {
     ad
 }
 
-/// How many jobs the queue has, or each of its submitters.
+/// Ads with the job counts of the queue, or of each submitter if `by_owner` is set.
 async fn queues(ctx: &dyn Pool, by_owner: bool) -> anyhow::Result<Vec<Ad>> {
     let (mut batch, host) = (ctx.connect().await?, hostname());
     let answer = batch.client.list_clusters(ListClustersRequest {}).await;

@@ -1,18 +1,18 @@
-//! The commands of HTCondor that people's scripts and other programs call.
+//! HTCondor's command-line tools, for the scripts and programs that call them.
 //!
-//! The caller gives [`run`] the arguments, a way to the cluster ([`Connector`]) and an [`Output`].
+//! The caller gives [`run`] the arguments, a connection factory ([`Connector`]) and an [`Output`].
 //!
-//! - `pool`: what the commands need from the cluster.
-//! - `words`: options as HTCondor takes them; `print`: ads as it prints them.
+//! - `pool`: the commands' interface to the cluster.
+//! - `words`: HTCondor-style option parsing; `print`: HTCondor-style ad formatting.
 //! - `queue`: `condor_q`; `history`: `condor_history`; `machines`: `condor_status`; `userprio`.
-//! - `chosen`: which jobs a command means; `tables`, `batches`: jobs for people; `dags`: their DAGs.
-//! - `event_log`: the reader behind `wait`, `watch` (`condor_watch_q`) and `userlog`; `log_state`: job
-//!   status from events.
+//! - `chosen`: job selection; `tables`, `batches`: human-readable job tables; `dags`: their DAGs.
+//! - `event_log`: the reader behind `wait`, `watch` (`condor_watch_q`) and `userlog`; `log_state`:
+//!   job status from events.
 //! - `act`: `condor_rm`, `_hold`, `_release`, `_vacate_job`, `_prio`, `_qedit`.
 //! - `submit`: `condor_submit`; `dag`: `condor_submit_dag`; `wait`: `condor_wait`.
 //! - `config_val`: `condor_config_val`; `classad_eval`; `chirp`: `condor_chirp`.
 //!
-//! What is printed is for programs that read it, so it is HTCondor's to the letter where they look.
+//! Programs parse the output, so the parts that they read match HTCondor's exactly.
 
 mod act;
 mod batches;
@@ -49,7 +49,7 @@ use words::{Takes, Words};
 
 pub use pool::{Addresses, Connector, Pool};
 
-/// A command of HTCondor's.
+/// An HTCondor command-line tool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tool {
     Chirp,
@@ -75,7 +75,7 @@ pub enum Tool {
     Watch,
 }
 
-/// What each is called.
+/// The executable name of each tool.
 pub const TOOLS: &[(&str, Tool)] = &[
     ("classad_eval", Tool::ClassadEval),
     ("condor_chirp", Tool::Chirp),
@@ -154,7 +154,7 @@ async fn run_tool(
     };
     let known = printed.iter().chain(own).chain(COMMON);
     let known: Vec<_> = known.copied().collect();
-    // What follows a job's number there is a command of its own.
+    // For `condor_ssh_to_job`, the arguments after the job id are the command to run.
     let words = if tool == Tool::SshToJob {
         Words::until_first(arguments, &known)
     } else {
@@ -218,7 +218,8 @@ fn only_job(words: &Words) -> Result<JobId, Failure> {
     one(named)
 }
 
-/// `condor_transfer_data`: the output of spooled jobs. That of others is at its place already.
+/// `condor_transfer_data`: downloads the output of spooled jobs. The output of other jobs is
+/// already at its destination.
 async fn transfer_data(
     ctx: &dyn Pool,
     output: &dyn Output,
@@ -255,7 +256,7 @@ async fn transfer_data(
     Ok(ExitCode::SUCCESS)
 }
 
-/// `condor_tail`: the end of what a job wrote.
+/// `condor_tail`: prints the end of a job's output.
 async fn tail(ctx: &dyn Pool, output: &dyn Output, words: &Words) -> anyhow::Result<ExitCode> {
     if let Some(file) = words.rest.get(1) {
         let text = format!(
@@ -290,7 +291,7 @@ async fn tail(ctx: &dyn Pool, output: &dyn Output, words: &Words) -> anyhow::Res
     Ok(ExitCode::SUCCESS)
 }
 
-/// `condor_ssh_to_job`: a shell, or a command, beside a job.
+/// `condor_ssh_to_job`: runs a shell or a command in a job's container.
 async fn enter(ctx: &dyn Pool, words: &Words) -> anyhow::Result<ExitCode> {
     let request = ShowJobRequest {
         job: only_job(words)?,
@@ -305,7 +306,7 @@ async fn enter(ctx: &dyn Pool, words: &Words) -> anyhow::Result<ExitCode> {
             job.cluster, job.proc, job.state
         ))
     })?;
-    // Who may not read what it writes may not enter it either.
+    // Entering a job requires permission to read its output.
     let request = ReadJobLogRequest {
         job: only_job(words)?,
         stderr: true,

@@ -1,4 +1,5 @@
-//! What the commands need from the cluster. The caller finds it, authenticates and connects.
+//! The commands' interface to the cluster. The caller handles discovery, authentication and
+//! connections.
 
 use allotment_proto::allot::AgentView;
 use allotment_security::Credentials;
@@ -18,7 +19,7 @@ pub struct Addresses {
 }
 
 impl Addresses {
-    /// A name that is not an address means the only queue there is.
+    /// A name that is not an address refers to the cluster's only queue.
     pub(super) fn of(words: &Words) -> Self {
         let address = |option: &str| {
             // HTCondor writes addresses as `<host:port>`.

@@ -1,4 +1,5 @@
-//! Ads as HTCondor prints them: whole, as JSON or XML, or single attributes in a form that one gives.
+//! HTCondor-style output of ads: in long form, as JSON or XML, or as selected attributes in a
+//! user-supplied format.
 
 use std::fmt::Write as _;
 
@@ -7,7 +8,7 @@ use allotment_classads::{Ad, Expression, Surroundings, Value};
 use super::words::{Takes, Words};
 use crate::client::{Failure, Output};
 
-/// The options that say how.
+/// The options that select the output format.
 pub(super) const OPTIONS: [(&str, Takes); 9] = [
     ("af", Takes::Several),
     ("autoformat", Takes::Several),
@@ -20,13 +21,13 @@ pub(super) const OPTIONS: [(&str, Takes); 9] = [
     ("limit", Takes::Words(1)),
 ];
 
-/// One column of what was asked for.
+/// One requested output column.
 #[derive(Debug)]
 struct Column {
-    /// As `printf` has it; `None`: as it is.
+    /// A `printf` format. `None` prints the value unformatted.
     format: Option<String>,
     expression: Option<Expression>,
-    /// As it was written.
+    /// The expression as the user wrote it.
     said: String,
 }
 
@@ -39,14 +40,14 @@ enum Form {
     Columns,
 }
 
-/// How ads are printed.
+/// Prints ads in the requested format.
 #[derive(Debug)]
 pub(super) struct Printer {
     form: Form,
-    /// Only these.
+    /// The attributes to print. Empty means all.
     attributes: Vec<String>,
     columns: Vec<Column>,
-    /// Letters behind `-af:`.
+    /// The flag letters after `-af:`.
     letters: String,
     printed: usize,
     /// The rows of `-af:h`, which are kept until the column widths are known.
@@ -54,7 +55,7 @@ pub(super) struct Printer {
     surroundings: Surroundings,
 }
 
-/// The attributes that expressions look at; `None`: that shows only when they are evaluated.
+/// The attributes that the expressions reference. `None` if they are only known at evaluation time.
 pub(super) fn names<'a>(all: impl IntoIterator<Item = &'a Expression>) -> Option<Vec<String>> {
     let mut names = Vec::new();
     for expression in all {
@@ -93,7 +94,7 @@ fn parsed(said: &str) -> Column {
 }
 
 impl Printer {
-    /// `None`: nothing of the kind was asked for, and a table is.
+    /// Returns `None` if no format option was given, in which case the command prints a table.
     pub(super) fn of(words: &Words, now: i64) -> Option<Self> {
         let mut columns = Vec::new();
         let mut letters = String::new();
@@ -143,7 +144,7 @@ impl Printer {
         })
     }
 
-    /// The attributes that it prints; `None`: any.
+    /// The attributes that are printed. `None` means that any attribute may be needed.
     pub(super) fn names(&self) -> Option<Vec<String>> {
         if self.form != Form::Columns {
             return Some(self.attributes.clone()).filter(|names| !names.is_empty());
@@ -193,7 +194,7 @@ impl Printer {
         }
     }
 
-    /// Prints ads; true when no more are wanted.
+    /// Prints ads.
     pub(super) fn print(&mut self, output: &dyn Output, ads: &[Ad]) -> anyhow::Result<()> {
         let mut out = String::new();
         for ad in ads {
@@ -211,7 +212,7 @@ impl Printer {
         }
     }
 
-    /// What comes after the last one.
+    /// Prints the text that follows the last ad.
     pub(super) fn end(&self, output: &dyn Output) -> anyhow::Result<()> {
         match (self.form, self.printed) {
             (Form::Columns, _) if self.has('h') => output.text(&self.aligned_rows()),
@@ -364,7 +365,7 @@ fn json(expression: &Expression) -> String {
     }
 }
 
-/// Numbers as people write them.
+/// Formats a value, with reals in plain decimal notation.
 fn plain(value: &Value) -> String {
     match value {
         Value::Real(x) if x.fract() == 0.0 && x.abs() < 1e15 => format!("{x:.1}"),
@@ -391,7 +392,8 @@ fn unescaped(text: &str) -> String {
     out
 }
 
-/// What `printf` makes of one value; nothing when there is none and the format wants one.
+/// Formats one value like `printf`. Returns an empty string if the format needs a value and there
+/// is no usable one.
 #[expect(clippy::cast_possible_truncation, reason = "as printf does")]
 fn formatted(format: &str, value: &Value) -> String {
     let Some((before, rest)) = format.split_once('%') else {
@@ -458,7 +460,7 @@ fn real(kind: char, number: f64, precision: usize) -> String {
     }
 }
 
-/// An expression on the command line.
+/// Parses an expression from the command line.
 pub(super) fn expression(text: &str) -> Result<Expression, Failure> {
     text.parse().map_err(|error| {
         Failure::Usage(format!(
@@ -467,10 +469,10 @@ pub(super) fn expression(text: &str) -> Result<Expression, Failure> {
     })
 }
 
-/// `-constraint`.
+/// Combines all `-constraint` options with `&&`.
 ///
 /// # Errors
-/// [`Failure::Usage`]: it is no expression.
+/// [`Failure::Usage`] if a constraint is not a valid expression.
 pub(super) fn constraint(words: &Words) -> Result<Option<Expression>, Failure> {
     let mut all = None;
     for (_, said) in words.all("constraint") {

@@ -19,7 +19,7 @@ use super::words::{Takes, Words};
 use super::{Pool, hostname};
 use crate::client::{Batch, Failure, Output, user};
 
-/// Its options, besides those of [`Printer`].
+/// The options of `condor_q`, in addition to those of [`Printer`].
 pub(super) const OPTIONS: &[(&str, Takes)] = &[
     ("constraint", Takes::Words(1)),
     ("allusers", Takes::Nothing),

@@ -12,7 +12,7 @@ use crate::client::{Failure, Output};
 use crate::core::job_ad;
 use crate::submit::{Form, Submission, spec};
 
-/// What it takes.
+/// The options of `condor_submit`.
 pub(super) const OPTIONS: &[(&str, Takes)] = &[
     ("append", Takes::Words(1)),
     ("batch-name", Takes::Words(1)),

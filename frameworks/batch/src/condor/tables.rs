@@ -18,7 +18,7 @@ pub(super) fn date(seconds: f64) -> String {
     format!("{month}/{day:<2} {:02}:{:02}", then.hour(), then.minute())
 }
 
-/// The date that was written last: the jobs of a cluster have the same.
+/// Caches the most recently formatted date, because the jobs of a cluster share it.
 #[derive(Debug, Default)]
 pub(super) struct Dates(Option<f64>, String);
 
@@ -31,7 +31,7 @@ impl Dates {
     }
 }
 
-/// `0+00:03:47`.
+/// Formats a duration, such as `0+00:03:47`.
 pub(super) fn lasted(seconds: i64) -> String {
     let seconds = seconds.max(0);
     let (days, rest) = (seconds / 86_400, seconds % 86_400);

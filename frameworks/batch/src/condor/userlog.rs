@@ -46,7 +46,7 @@ const ATTRIBUTES: [&str; 30] = [
     "UserLog",
 ];
 
-/// The chosen jobs of a log, by cluster and proc.
+/// The selected jobs of a log, ordered by cluster and proc.
 #[expect(clippy::cast_precision_loss, reason = "seconds")]
 pub(super) fn jobs(file: &str, chosen: &Chosen) -> anyhow::Result<Vec<(JobView, Ad)>> {
     let mut reader = Reader::open(Path::new(file))?;

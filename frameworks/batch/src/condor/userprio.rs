@@ -1,4 +1,4 @@
-//! `condor_userprio`: who gets how much, the best priority first.
+//! `condor_userprio`: fair-share accounts and their usage, best priority first.
 
 use std::process::ExitCode;
 
@@ -10,7 +10,7 @@ use super::Pool;
 use super::words::{Takes, Words};
 use crate::client::{Failure, Output, account};
 
-/// What it takes.
+/// The options of `condor_userprio`.
 pub(super) const OPTIONS: &[(&str, Takes)] = &[
     ("allusers", Takes::Nothing),
     ("all", Takes::Nothing),
@@ -75,7 +75,7 @@ pub(super) async fn run(
     );
     let (mut cores, mut hours) = (0.0, 0.0);
     for account in &accounts {
-        // Groups have what those in them have.
+        // A group's usage includes that of its members, so only top-level accounts are summed.
         if !account.name.contains('.') {
             cores += account.cores;
         }

@@ -11,7 +11,7 @@ use super::log_state::LogState;
 use super::words::{Takes, Words};
 use crate::client::{Failure, Output, parse};
 
-/// Its options.
+/// The options of `condor_wait`.
 pub(super) const OPTIONS: &[(&str, Takes)] = &[
     ("wait", Takes::Words(1)),
     ("num", Takes::Words(1)),

@@ -1,24 +1,25 @@
-//! Options as HTCondor takes them: with one dash or two, and as short as one likes.
+//! HTCondor-style option parsing: options take one or two dashes and can be abbreviated to any
+//! prefix.
 
 use crate::client::Failure;
 
-/// What follows an option.
+/// The values that an option takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Takes {
     Nothing,
     Words(usize),
-    /// All up to the next option.
+    /// All arguments up to the next option.
     Several,
-    /// All that is left.
+    /// All remaining arguments.
     All,
 }
 
-/// A command line.
+/// A parsed command line.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Words {
-    /// In their order: its whole name, what stood behind a colon, and what followed.
+    /// The options in order: full name, qualifier after the colon, and values.
     options: Vec<(&'static str, String, Vec<String>)>,
-    /// What is no option.
+    /// The positional arguments.
     pub(super) rest: Vec<String>,
 }
 
@@ -38,7 +39,7 @@ fn find(word: &str, known: &Known) -> Result<(&'static str, Takes, String), Cond
     let (name, behind) = bare.split_once(':').unwrap_or((bare, ""));
     let name = name.to_ascii_lowercase();
     let exact = known.iter().find(|(known, _)| *known == name);
-    // The first that begins so: options that people shorten come first in each table.
+    // The first prefix match wins, so commonly abbreviated options come first in each table.
     let begins = || known.iter().find(|(known, _)| known.starts_with(&name));
     let found = exact.or_else(begins).filter(|_| !name.is_empty());
     let (name, takes) = found.ok_or_else(|| {
@@ -89,7 +90,8 @@ impl Words {
         Ok(words)
     }
 
-    /// The same, up to the first word that is no option; all after it is left as it is.
+    /// Parses options up to the first positional argument and leaves the remaining arguments
+    /// unparsed.
     pub(super) fn until_first(
         arguments: Vec<String>,
         known: &Known,
@@ -112,13 +114,13 @@ impl Words {
         self.options.iter().any(|(known, ..)| *known == name)
     }
 
-    /// The first word behind an option; the last time that it was given counts.
+    /// The first value of an option's last occurrence.
     pub(super) fn value(&self, name: &str) -> Option<&str> {
         let mut given = self.all(name);
         given.next_back()?.1.first().map(String::as_str)
     }
 
-    /// The options that were given with text behind a colon, and that text.
+    /// The options that have a qualifier after a colon, with that qualifier.
     pub(super) fn qualifiers(&self) -> impl Iterator<Item = (&str, &str)> {
         let all = self
             .options
@@ -127,13 +129,13 @@ impl Words {
         all.filter(|(_, behind)| !behind.is_empty())
     }
 
-    /// All words behind an option, from each time that it was given.
+    /// The values of all occurrences of an option.
     pub(super) fn values(&self, name: &str) -> impl Iterator<Item = &str> {
         let given = self.all(name).flat_map(|(_, taken)| taken);
         given.map(String::as_str)
     }
 
-    /// Each time that an option was given: what stood behind its colon, and what followed.
+    /// The qualifier and values of each occurrence of an option.
     pub(super) fn all(&self, name: &str) -> impl DoubleEndedIterator<Item = (&str, &[String])> {
         let given = self
             .options

@@ -1,4 +1,4 @@
-//! Agents that go away: planned, and by accident.
+//! Handling of planned and unplanned agent unavailability.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -55,7 +55,7 @@ impl Core {
             .count()
     }
 
-    /// The runs on an agent that have not been dealt with to their end.
+    /// The jobs with a run on an agent whose end is not yet fully processed.
     fn runs_on(&self, agent: &AgentId) -> Vec<JobKey> {
         let there = |key: &&JobKey| match self.jobs.get(key).map(|job| &job.state) {
             Some(State::Running(running)) => running.runs().any(|run| run.agent == *agent),
@@ -64,7 +64,7 @@ impl Core {
         self.tasks.values().filter(there).copied().collect()
     }
 
-    /// When the last run on an agent will be over; `None`: nobody says.
+    /// When the last run on an agent will end. `None` if a job declares no run time.
     pub(super) fn free_at(&self, agent: &AgentId) -> Option<Timestamp> {
         let mut at = Timestamp::ZERO;
         for key in self.runs_on(agent) {
@@ -81,8 +81,8 @@ impl Core {
         Some(at)
     }
 
-    /// The master has given an agent up. Of its live tasks it speaks itself; runs that had ended
-    /// there and whose output is not here yet are run again.
+    /// Handles a lost agent. The master sends updates for its live tasks. Jobs that had finished
+    /// there but whose output was not yet transferred run again.
     pub(super) fn on_agent_lost(&mut self, now: Timestamp, agent: &AgentId) {
         self.hosts.remove(agent);
         for key in self.runs_on(agent) {

@@ -1,10 +1,11 @@
-//! Who comes first: a fair share for everybody who uses the queue, as HTCondor's formulas have it.
+//! Fair share among the users of the queue, using HTCondor's formulas.
 //!
-//! A priority is how many cores somebody used lately: it goes half of its way to what he uses now within
-//! a day, and never below a half. Times his factor it is his effective one, and shares are as
-//! its inverse: of those who wait, the next start is for whose cores in use times that is least. A group
-//! with a quota comes first until it has that, the most starved one first, and gets no more, or
-//! with surplus what nobody else wants.
+//! A user's real priority is the recent usage in cores: it approaches the current usage with a
+//! half-life of one day and is at least 0.5. The effective priority is the real priority times the
+//! priority factor, and shares are inversely proportional to it: the next job to start belongs to
+//! the waiting user with the lowest product of cores in use and effective priority. Groups below
+//! their quota come first, the most starved one first. A group gets no more than its quota, unless
+//! it accepts surplus that no other account wants.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,33 +17,35 @@ use allotment_types::Timestamp;
 const HALF_LIFE: Duration = Duration::from_secs(24 * 3600);
 const LEAST: f64 = 0.5;
 const FACTOR: f64 = 1000.0;
-/// Of `nice_user`: such jobs get what nobody else wants.
+/// The priority factor for `nice_user`: such jobs only get resources that no other job wants.
 const NICE_FACTOR: f64 = 1e10;
 /// Accounts are ranked as if their next job had one core. With its real size, narrow jobs would
 /// always go before wide ones.
 const NEXT_JOB: u64 = 1000;
-/// How old what is on disk may be of an account whose use changes.
+/// The minimum interval between writes of an account whose usage changes, which bounds how stale
+/// its record is.
 const KEPT_FOR: Duration = Duration::from_secs(60);
 
-/// An account, as it is kept.
+/// The persisted state of an account.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct StoredAccount {
-    /// As of `at`, in cores.
+    /// The real priority as of `at`, in cores.
     #[prost(double, tag = "1")]
     pub priority: f64,
     /// Nanoseconds since the epoch.
     #[prost(fixed64, tag = "2")]
     pub at: u64,
-    /// How much less than others it gets, in thousandths.
+    /// The priority factor, 1000 by default. A higher factor gives a smaller share.
     #[prost(double, tag = "3")]
     pub factor: f64,
-    /// What it used in all.
+    /// The total usage in core-seconds.
     #[prost(double, tag = "4")]
     pub core_seconds: f64,
-    /// Thousandths of a core that it and those below it may use; absent: any number.
+    /// The limit for the account and its descendants, in thousandths of a core. `None` means
+    /// unlimited.
     #[prost(uint64, optional, tag = "5")]
     pub quota: Option<u64>,
-    /// It may use more when nobody else wants it.
+    /// Whether it may exceed its quota when no other account wants the resources.
     #[prost(bool, tag = "6")]
     pub surplus: bool,
 }
@@ -51,23 +54,26 @@ pub struct StoredAccount {
 struct Account {
     name: Arc<str>,
     stored: StoredAccount,
-    /// Thousandths of a core, its own and of those below it.
+    /// Usage in thousandths of a core: `used` is the account's own, and `below` includes its
+    /// descendants.
     used: u64,
     below: u64,
     kept_at: Timestamp,
-    /// The groups that it is in, with itself.
+    /// The groups that contain the account, and the account itself.
     groups: Vec<u32>,
 }
 
-/// All of them, by number.
+/// All accounts, indexed by number.
 #[derive(Debug, Default)]
 pub(super) struct Accounts {
     numbers: BTreeMap<Arc<str>, u32>,
     all: Vec<Account>,
 }
 
-/// Who waits behind whom: the least first. Whether it is beyond a quota, how many thousandths of its
-/// quota his group uses (all, without one), and his own standing.
+/// The scheduling order of an account, lowest first.
+///
+/// The parts are: whether it exceeds a quota, its group's usage in thousandths of the quota (1000
+/// without a quota), and its own usage weighted by effective priority.
 pub(super) type Rank = (bool, u64, u64);
 
 impl Account {
@@ -81,7 +87,7 @@ impl Account {
         (left * self.stored.priority + (1.0 - left) * cores).max(LEAST)
     }
 
-    /// Reckons up to now.
+    /// Updates the priority and total usage to `now`.
     fn settle(&mut self, now: Timestamp) {
         let since = now
             .since(Timestamp::from_nanos(self.stored.at))
@@ -124,7 +130,8 @@ impl Accounts {
         self.all.get_mut(usize::try_from(number).ok()?)
     }
 
-    /// The number of `group.sub.user`; each part before a dot is a group.
+    /// Returns the number of the account `group.sub.user`, creating it if needed. Each part before
+    /// a dot is a group.
     pub(super) fn number(&mut self, name: &str, now: Timestamp) -> u32 {
         if let Some(number) = self.numbers.get(name) {
             return *number;
@@ -161,14 +168,13 @@ impl Accounts {
         number
     }
 
-    /// When an account's next job of so many thousandths of a core comes; `None`: not while its group has
-    /// its quota.
+    /// The rank of an account's next job of `cpus_milli`. `None` if the job would exceed a quota.
     pub(super) fn rank(&self, number: u32, cpus_milli: u64, now: Timestamp) -> Option<Rank> {
         let account = self.get(number)?;
         let mut is_surplus = false;
         let mut filled = 1000;
         for group in account.groups.iter().filter_map(|group| self.get(*group)) {
-            // A user's own quota is a ceiling and promises nothing.
+            // A user's own quota is a ceiling, not a guarantee.
             if let Some(quota @ 1..) = group.stored.quota
                 && group.name != account.name
             {
@@ -182,7 +188,7 @@ impl Accounts {
                 is_surplus = true;
             }
         }
-        // Nobody has to be reckoned who is alone.
+        // A single account needs no ranking.
         if self.all.len() == 1 {
             return Some((false, 0, 0));
         }
@@ -234,7 +240,8 @@ impl Accounts {
         u64::try_from(lead).unwrap_or(u64::MAX).max(1)
     }
 
-    /// A job begins to use so many thousandths of a core, or ends it; what is to be kept of the account.
+    /// Records that a job starts or stops using `cpus_milli`. Returns the account's record if it is
+    /// due to be persisted.
     pub(super) fn uses(
         &mut self,
         number: u32,
@@ -263,14 +270,14 @@ impl Accounts {
         Some((Arc::clone(&account.name), account.stored.clone()))
     }
 
-    /// Whether a group may have to wait for its own.
+    /// Whether any account has a quota.
     pub(super) fn has_quotas(&self) -> bool {
         self.all
             .iter()
             .any(|account| account.stored.quota.is_some())
     }
 
-    /// What operators see.
+    /// The accounts as the API shows them.
     pub(super) fn views(&self, now: Timestamp) -> Vec<AccountView> {
         #[expect(clippy::cast_precision_loss, reason = "cores")]
         let cores = |milli: u64| milli as f64 / 1000.0;
@@ -291,10 +298,10 @@ impl Accounts {
         self.all.iter().map(view).collect()
     }
 
-    /// Changes what an operator says of an account.
+    /// Applies an operator's changes to an account.
     ///
     /// # Errors
-    /// It makes no sense.
+    /// The name or the priority factor is invalid.
     pub(super) fn set(
         &mut self,
         request: &SetAccountRequest,
@@ -363,7 +370,7 @@ mod tests {
         accounts.uses(alice, 100_000, true, begin);
         let at = |hours: u64| begin + Duration::from_secs(hours * 3600);
         let priority = |accounts: &Accounts, hours| accounts.all[0].priority(at(hours));
-        // HTCondor's manual: 100 cores for two days are a priority of 75.
+        // From HTCondor's manual: using 100 cores for two days gives a priority of 75.
         assert!((priority(&accounts, 48) - 75.0).abs() < 0.2);
         accounts.uses(alice, 100_000, false, at(48));
         assert!((priority(&accounts, 72) - 37.5).abs() < 0.2);

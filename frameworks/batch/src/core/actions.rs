@@ -1,4 +1,4 @@
-//! What users do to jobs: remove, hold, release, vacate.
+//! User actions on jobs: remove, hold, release and vacate.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,17 +11,17 @@ use super::event_log::Event;
 use super::job::{JobKey, State};
 use super::{Action, Answer, Core, Effect, Record, Refusal, Ticket};
 
-/// HTCondor's code for "a user asked for it".
+/// HTCondor's hold reason code for a user request.
 pub(super) const HELD_BY_USER: u32 = 1;
 
 /// A removed job of the scheduler universe may be a DAG, which still runs its FINAL node.
 const SCHEDULER_GRACE: Duration = Duration::from_secs(600);
 
 impl Core {
-    /// The unfinished jobs that are meant.
+    /// Resolves a selection to unfinished jobs.
     ///
     /// # Errors
-    /// [`Refusal::NoJob`] when something that was named has none.
+    /// [`Refusal::NoJob`] if a named cluster or job is not in the queue.
     pub fn select(&self, selection: &JobSelection) -> Result<BTreeSet<JobKey>, Refusal> {
         if selection.all == Some(true) {
             return Ok(self.jobs.iter().map(|(key, _)| key).collect());
@@ -46,7 +46,7 @@ impl Core {
         Ok(keys)
     }
 
-    /// The clusters that are meant as a whole.
+    /// The clusters that are selected as a whole.
     pub(super) fn whole_clusters(&self, selection: &JobSelection) -> Vec<u32> {
         if selection.all() {
             self.clusters.keys().copied().collect()
@@ -94,7 +94,7 @@ impl Core {
             }
         }
         for id in self.whole_clusters(selection) {
-            // A factory counts only if no job does.
+            // A factory counts as a change only if no job changed.
             if self.act_on_factory(now, id, action, &reason) {
                 changed = changed.max(1);
             }
@@ -200,8 +200,8 @@ impl Core {
         true
     }
 
-    /// Takes a job out of the idle line or ends its run; the acknowledgement that is still due
-    /// follows once all is recorded. `None`: there is no such job.
+    /// Removes a job from the idle queue or ends its run. Returns any pending acknowledgement, to
+    /// be sent once everything is persisted, or `None` if there is no such job.
     fn stop(&mut self, key: JobKey, grace: Option<Duration>) -> Option<Option<Call>> {
         let cluster = self.clusters.get(&key.cluster)?;
         let submitted = cluster.submitted;

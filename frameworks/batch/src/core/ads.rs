@@ -1,7 +1,7 @@
-//! The ads that a job finds in its sandbox: what it is, and where it runs.
+//! The job ad and machine ad files in a job's sandbox.
 //!
-//! HTCondor's names and its old text form, one `Attribute = expression` a line; for programs that
-//! read `$_CONDOR_JOB_AD` and `$_CONDOR_MACHINE_AD`.
+//! They use HTCondor's attribute names and its old text format, one `Attribute = expression` per
+//! line, for programs that read `$_CONDOR_JOB_AD` and `$_CONDOR_MACHINE_AD`.
 
 use allotment_classads::{Expression, Value};
 use allotment_framework_sdk::Offer;
@@ -12,22 +12,22 @@ use super::autoclusters::{attributes, platform};
 use super::job::{Cluster, JobKey, Size};
 use super::kept::Access;
 
-/// Follows a service's name in the attribute that tells which port of its agent leads to it.
+/// The suffix, after a service's name, of the attribute that holds the service's host port.
 pub(super) const HOST_PORT: &str = "_HostPort";
 
-/// What a launch needs to know beside the job's description.
+/// The data that a launch needs in addition to the job's description.
 pub(super) struct Facts<'a> {
     pub(super) key: JobKey,
     pub(super) cluster: &'a Cluster,
     pub(super) size: Size,
     pub(super) starts: u32,
     pub(super) now: Timestamp,
-    /// The agent's ports that lead to its services, in their order.
+    /// The host ports of the job's services, in the order of the services.
     pub(super) ports: &'a [u16],
-    /// Who it runs as under an image, in numbers.
+    /// The numeric user that the job runs as in an image.
     pub(super) user: Option<&'a str>,
     pub(super) access: &'a Access,
-    /// Of a parallel job: which node this is, and the hosts of all.
+    /// For a parallel job: this node's index, and the hosts of all nodes.
     pub(super) node: u32,
     pub(super) hosts: &'a [&'a str],
 }
@@ -59,7 +59,7 @@ impl Ad {
 
 /// The job's ad.
 pub(super) fn of_job(spec: &JobSpec, facts: &Facts<'_>) -> String {
-    /// The kernel takes no longer variable than 128 KiB, and the ad travels in one.
+    /// The ad is passed in an environment variable, which the kernel limits to 128 KiB.
     const ARGUMENTS_MAX: usize = 32 * 1024;
     let Facts { key, cluster, .. } = facts;
     let mut ad = Ad::default();
@@ -117,7 +117,8 @@ pub(super) fn of_job(spec: &JobSpec, facts: &Facts<'_>) -> String {
     }
     let attributes = spec.attributes.iter().flat_map(|list| &list.items);
     let attributes = attributes.map(|one| (one.name.as_str(), one.value.as_str()));
-    // Behind `+Requirements`, which may have been changed since: the last line counts.
+    // Written after `+Requirements`, because the value may have been edited since and the last line
+    // wins.
     let wants = [("Requirements", &spec.requirements), ("Rank", &spec.rank)].into_iter();
     let wants = wants.filter_map(|(name, said)| Some((name, said.as_deref()?)));
     for (name, expression) in attributes.chain(wants) {
@@ -136,7 +137,7 @@ impl Facts<'_> {
     }
 }
 
-/// The ad of the part of a machine that the job has.
+/// The ad of the slot, the part of a machine that is allocated to the job.
 pub(super) fn of_machine(offer: &Offer, size: Size) -> String {
     let mut ad = Ad::default();
     ad.text("MyType", "Machine");
@@ -159,7 +160,7 @@ pub(super) fn of_machine(offer: &Offer, size: Size) -> String {
     ad.0
 }
 
-/// Cores, MiB and KiB.
+/// Adds the job's size: CPUs in cores, memory in MiB and disk in KiB.
 fn asked(ad: &mut Ad, size: Size, [cpus, memory, disk]: [&str; 3]) {
     if size.cpus_milli.is_multiple_of(1000) {
         ad.number(cpus, size.cpus_milli / 1000);
@@ -173,7 +174,7 @@ fn asked(ad: &mut Ad, size: Size, [cpus, memory, disk]: [&str; 3]) {
     }
 }
 
-/// An argument in HTCondor's newer syntax.
+/// Quotes an argument in HTCondor's new syntax.
 pub(super) fn quote(argument: &str) -> String {
     let bare = |c: char| !c.is_whitespace() && c != '\'';
     if !argument.is_empty() && argument.chars().all(bare) {

@@ -1,8 +1,9 @@
-//! Which machines jobs want, and which they like: `requirements` and `rank`.
+//! Machine requirements and preferences of jobs: `requirements` and `rank`.
 //!
-//! Many jobs want the same: HTCondor calls them an autocluster. Each has a number, by which its jobs
-//! stand in one line, and a machine is looked at once for all of them. What they have in common is an ad
-//! with the attributes that the expressions name, and no others: jobs may differ in all else.
+//! Jobs with the same requirements form what HTCondor calls an autocluster. Each autocluster has a
+//! number, which groups its idle jobs, and a machine is matched once for all of them. The jobs
+//! share an ad that holds only the attributes that the expressions reference, so they may differ in
+//! everything else.
 
 pub(super) mod platform;
 
@@ -21,17 +22,17 @@ use super::limits::{Share, shares};
 use crate::submit::spec;
 use crate::submit::values::whole;
 
-/// So many are kept whether anybody has them or not.
+/// The number of autoclusters that are retained even if no job uses them.
 const KEPT: usize = 256;
 
-/// Those that are known.
+/// The known autoclusters.
 #[derive(Debug, Default)]
 pub(super) struct Autoclusters {
     numbers: BTreeMap<String, u32>,
     ads: BTreeMap<u32, Ad>,
-    /// What their jobs take of what jobs share.
+    /// The concurrency limits that each autocluster's jobs consume.
     shares: BTreeMap<u32, Arc<[Share]>>,
-    /// What they ask of an agent beside their sizes.
+    /// The custom resources that each autocluster's jobs request in addition to their size.
     others: BTreeMap<u32, Resources>,
     last: u32,
     pub(super) accounts: Accounts,
@@ -39,12 +40,12 @@ pub(super) struct Autoclusters {
     pub(super) uids: BTreeMap<u32, BTreeSet<Option<u32>>>,
     /// The queue's file system domain, if it has one.
     pub(super) domain: Option<String>,
-    /// How many there were when those that nobody has were forgotten.
+    /// The number of autoclusters that remained after the last garbage collection.
     left: usize,
 }
 
 impl Autoclusters {
-    /// What a job asks, and its priority.
+    /// Returns a job's size, including its account and autocluster, and its priority.
     pub(super) fn asks(
         &mut self,
         (id, cluster): (u32, &Cluster),
@@ -94,7 +95,8 @@ impl Autoclusters {
         self.last
     }
 
-    /// Forgets those that none of these jobs has, when there are twice as many as after the last time.
+    /// Removes the autoclusters that are not in `used`, once their number has doubled since the
+    /// last collection.
     pub(super) fn forget(&mut self, used: impl Iterator<Item = u32>) {
         if self.ads.len() <= KEPT.max(2 * self.left) {
             return;
@@ -107,24 +109,24 @@ impl Autoclusters {
         self.left = self.ads.len();
     }
 
-    /// What these jobs take of what jobs share.
+    /// The concurrency limits that the jobs of an autocluster consume.
     pub(super) fn shares(&self, number: u32) -> Arc<[Share]> {
         self.shares.get(&number).cloned().unwrap_or_default()
     }
 
-    /// What such jobs ask of resources that a size has no place for.
+    /// The custom resources that jobs of this size request, which the size itself cannot express.
     pub(super) fn others(&self, size: Size) -> Option<&Resources> {
         self.others.get(&size.autocluster)
     }
 
-    /// All that they ask, but ports.
+    /// All resources that jobs of this size request, excluding ports.
     pub(super) fn resources(&self, size: Size) -> Resources {
         self.others(size)
             .into_iter()
             .fold(size.resources(), |all, others| all.plus(others))
     }
 
-    /// The ad with what these jobs want.
+    /// The ad with the requirements of an autocluster.
     pub(super) fn get(&self, number: u32) -> Option<&Ad> {
         self.ads.get(&number)
     }
@@ -138,7 +140,7 @@ fn others(spec: &JobSpec) -> Resources {
     })
 }
 
-/// `Requirements`, `Rank` and what they name.
+/// Builds an ad with `Requirements`, `Rank` and the attributes that they reference.
 fn of_job(spec: &JobSpec, cluster: &Cluster, size: Size, domain: Option<&str>) -> Ad {
     let mut all = Ad::default();
     let number = |n: u64| Expression::Literal(Value::Int(i64::try_from(n).unwrap_or(i64::MAX)));
@@ -182,7 +184,8 @@ fn of_job(spec: &JobSpec, cluster: &Cluster, size: Size, domain: Option<&str>) -
     ad
 }
 
-/// What a machine says of itself, in HTCondor's words, and whether it has the queue's files. What its operator says of it counts more.
+/// Builds a machine's ad with HTCondor's attribute names, including whether it shares the queue's
+/// files. Attributes set by the operator override the derived ones.
 pub fn machine(
     (hostname, is_near): (&str, bool),
     (has, total): (&Resources, &Resources),
@@ -225,7 +228,7 @@ pub fn machine(
     ad
 }
 
-/// The numbers and texts among the attributes of an offer.
+/// The scalar and text attributes of an offer.
 pub(super) fn attributes(offer: &Offer) -> impl Iterator<Item = (String, Value)> {
     offer.attributes.iter().filter_map(|attribute| {
         let value = match &attribute.value {
@@ -237,7 +240,7 @@ pub(super) fn attributes(offer: &Offer) -> impl Iterator<Item = (String, Value)>
     })
 }
 
-/// One offer, as jobs look at it.
+/// An offer with its lazily built machine ad and cached match results.
 #[derive(Debug)]
 pub(super) struct Looked<'a> {
     offer: &'a Offer,
@@ -285,7 +288,7 @@ impl<'a> Looked<'a> {
         })
     }
 
-    /// Whether the machine will do.
+    /// Whether the machine meets an autocluster's requirements.
     pub(super) fn meets(&self, all: &Autoclusters, number: u32) -> bool {
         let Some(job) = all.get(number) else {
             return true;
@@ -294,20 +297,21 @@ impl<'a> Looked<'a> {
         *self.met.borrow_mut().entry(number).or_insert_with(look)
     }
 
-    /// How much it is liked.
+    /// The value of an autocluster's `Rank` for this machine.
     pub(super) fn liked(&self, all: &Autoclusters, number: u32) -> f64 {
         let job = all.get(number).filter(|job| job.get("Rank").is_some());
         job.map_or(0.0, |job| rank(job, self.ad(), &self.surroundings))
     }
 }
 
-/// A number as an operator wrote it.
+/// Parses an attribute value as an integer or a real, and otherwise as text.
 pub fn scalar(text: &str) -> Value {
     let whole = text.parse().map(Value::Int);
     whole.unwrap_or_else(|_| text.parse().map_or_else(|_| word(text), Value::Real))
 }
 
-/// Agents have numbers and texts alone; `True` and `False`, as HTCondor's configuration spells them, are truth values.
+/// Agent attributes have no boolean type, so `True` and `False`, as spelled in HTCondor's
+/// configuration, are converted to booleans.
 fn word(text: &str) -> Value {
     match text {
         "True" | "TRUE" => Value::Bool(true),

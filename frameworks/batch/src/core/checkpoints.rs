@@ -1,7 +1,8 @@
-//! Jobs that save their own state: `checkpoint_exit_code`.
+//! Self-checkpointing jobs: `checkpoint_exit_code`.
 //!
-//! A run that ends with that code has its files brought into a new folder of the queue. Once that is
-//! recorded, the one before is discarded, and every later run begins with the new one, on whichever agent.
+//! When a run exits with that code, its files are transferred to a new directory of the queue. Once
+//! that is persisted, the previous checkpoint is discarded, and every later run starts from the new
+//! one, on any agent.
 
 use allotment_proto::allot::JobSpec;
 use allotment_types::Timestamp;
@@ -10,15 +11,15 @@ use super::event_log::Event;
 use super::job::{Exit, JobKey};
 use super::{Core, Effect};
 
-/// The folder of a checkpoint that has what was in the sandbox.
+/// The subdirectory of a checkpoint that holds the sandbox's files.
 pub const FILES: &str = "files";
 
-/// Whether a run that ended so asks for a checkpoint.
+/// Whether this exit status requests a checkpoint.
 pub(super) fn is_asked(spec: &JobSpec, exit: Exit) -> bool {
     exit.signal.is_none() && exit.code.is_some() && exit.code == spec.checkpoint_exit_code
 }
 
-/// A job whose output is the checkpoint of `spec`, in `folder`.
+/// Rewrites `spec` so that its output transfer stores a checkpoint in `folder`.
 pub(super) fn into(folder: &str, spec: JobSpec) -> JobSpec {
     // After an eviction the output starts again, as in HTCondor.
     let keeps_output = spec.checkpoint_exit_code.is_some();
@@ -50,13 +51,13 @@ impl Core {
         }
     }
 
-    /// A run has exited with its checkpoint code, and its files are here.
+    /// Handles a run that exited with its checkpoint code, after its files were transferred.
     pub(super) fn on_checkpoint(&mut self, now: Timestamp, key: JobKey) {
         self.adopt_checkpoint(key);
         let Some(job) = self.jobs.get_mut(&key) else {
             return;
         };
-        // To its policies the next run is the same one.
+        // For job policies, the next run continues the same run.
         job.starts = job.starts.saturating_sub(1);
         let reason = format!("it is resuming from checkpoint {}", job.checkpoints);
         self.log(now, key, Event::Checkpointed);

@@ -1,4 +1,4 @@
-//! What a running job may do to itself through `condor_chirp`.
+//! The changes that a running job can make to itself through `condor_chirp`.
 
 use allotment_proto::allot::{JobSelection, JobSpec, JobVariable, JobVariables};
 use allotment_types::{TaskId, Timestamp};
@@ -8,7 +8,7 @@ use super::event_log::Event;
 use super::job::JobKey;
 use super::{Answer, Core, Refusal};
 
-/// The attribute behind `want_io_proxy`.
+/// The attribute that `want_io_proxy` sets.
 pub const WANT_IO_PROXY: &str = "WantIOProxy";
 /// The longest text of a log event or attribute, in bytes.
 const TEXT_MAX: usize = 16 * 1024;

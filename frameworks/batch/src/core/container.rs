@@ -1,7 +1,7 @@
-//! A job's image, folders, network and ports, in the words of Mesos' `ContainerInfo`.
+//! Translates a job's image, directories, network and ports to a Mesos `ContainerInfo`.
 //!
-//! No shell is needed here: an image may have none, and its entrypoint gets the program as HTCondor
-//! hands it over.
+//! No wrapper shell is used: an image may have none. Its entrypoint receives the program as
+//! arguments, as in HTCondor.
 
 use allotment_framework_sdk::Command;
 use allotment_framework_sdk::api::ContainerInfo;
@@ -18,18 +18,18 @@ use allotment_types::{Random, Ranges};
 use super::launch::{JOB_AD, MACHINE_AD, Program, STDIN};
 use super::outcome::is_inside;
 
-/// Where a container finds its sandbox, as in Mesos.
+/// The sandbox's mount point in a container, as in Mesos.
 const SANDBOX: &str = "/mnt/mesos/sandbox";
 
 /// The writable directories of a read-only Apptainer image, and their hidden names in the sandbox.
 const TEMPORARY: [(&str, &str); 2] = [("/tmp", ".tmp"), ("/var/tmp", ".var_tmp")];
 
-/// Where the job finds its sandbox.
+/// The sandbox's path in the job's container.
 pub(super) fn scratch(container: &JobContainer) -> &str {
     container.target_dir.as_deref().unwrap_or(SANDBOX)
 }
 
-/// `program` in its container, which the agent's `ports` lead to.
+/// The command that runs `program` in its container, with the host `ports` mapped to its services.
 pub(super) fn command(container: &JobContainer, program: Program, ports: &[u16]) -> Command {
     let mut volumes = Vec::new();
     let folders = container.scratch_dirs.iter();
@@ -50,7 +50,8 @@ pub(super) fn command(container: &JobContainer, program: Program, ports: &[u16])
     if let Some([job, machine]) = program.ads {
         volumes.extend([text(JOB_AD, job), text(MACHINE_AD, machine)]);
     }
-    // Nothing is copied: the folder is that of the agent's machine, if its operator opened it.
+    // Nothing is copied: the directory is mounted from the agent's machine, if its operator allows
+    // that.
     if let Some(folder) = &program.folder {
         volumes.push(mesos::Volume {
             mode: Mode::Rw.into(),
@@ -104,7 +105,8 @@ pub(super) fn command(container: &JobContainer, program: Program, ports: &[u16])
     }
 }
 
-/// What runs: the image's entrypoint with the job's words, unless the job's program takes its place.
+/// The command to run: the image's entrypoint with the job's program and arguments, unless the
+/// program overrides the entrypoint.
 fn words(program: String, arguments: Vec<String>, overrides: bool) -> Command {
     if program.is_empty() {
         return Command::OfImage { arguments };
@@ -116,7 +118,7 @@ fn words(program: String, arguments: Vec<String>, overrides: bool) -> Command {
     Command::OfImage { arguments }
 }
 
-/// A folder of the sandbox, `.` for all of it, at another place.
+/// A volume that mounts a sandbox directory (`.` for the whole sandbox) at another path.
 fn from_sandbox(place: &str, path: &str) -> mesos::Volume {
     let source = Source {
         r#type: Some(SourceType::SandboxPath.into()),
@@ -134,7 +136,7 @@ fn from_sandbox(place: &str, path: &str) -> mesos::Volume {
     }
 }
 
-/// A file of the sandbox that holds `text` before anything runs.
+/// A volume that creates a sandbox file containing `text` before anything runs.
 fn text(name: &str, text: String) -> mesos::Volume {
     let secret = mesos::Secret {
         r#type: Some(mesos::secret::Type::Value.into()),
@@ -179,10 +181,10 @@ pub enum JobContainerError {
     InvalidServiceName { name: String },
 }
 
-/// Checks what anybody can send.
+/// Validates a container description from an untrusted client.
 ///
 /// # Errors
-/// What is wrong, and what to do.
+/// A message with the problem and its fix.
 pub(super) fn check(container: &JobContainer) -> Result<(), JobContainerError> {
     if !is_path(&container.image) {
         let image: Result<allotment_images::Name, _> = container.image.parse();
@@ -206,7 +208,7 @@ pub(super) fn check(container: &JobContainer) -> Result<(), JobContainerError> {
     })
 }
 
-/// A folder of the container.
+/// Validates a mount point in the container.
 pub(crate) fn check_place(path: &str) -> Result<(), JobContainerError> {
     let inside = path.strip_prefix('/').unwrap_or_default();
     if is_inside(inside) && !path.contains('\0') {
@@ -217,7 +219,7 @@ pub(crate) fn check_place(path: &str) -> Result<(), JobContainerError> {
     })
 }
 
-/// A name that the operators of agents gave a network.
+/// Validates the name of a network that is configured on agents.
 pub(crate) fn check_network(name: &str) -> Result<(), JobContainerError> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if !name.is_empty() && name.chars().all(plain) {
@@ -228,7 +230,7 @@ pub(crate) fn check_network(name: &str) -> Result<(), JobContainerError> {
     })
 }
 
-/// The name of a service, which begins that of an attribute.
+/// Validates a service name, which is used as the prefix of attribute names.
 pub(crate) fn check_service(name: &str) -> Result<(), JobContainerError> {
     let plain = |c: char| c.is_ascii_alphanumeric() || c == '_';
     if name.starts_with(|c: char| !c.is_ascii_digit()) && name.chars().all(plain) {
@@ -239,14 +241,14 @@ pub(crate) fn check_service(name: &str) -> Result<(), JobContainerError> {
     })
 }
 
-/// Of the ports on offer those that a socket can be bound to.
+/// The offered ports that a socket can bind: 1 to 65535.
 pub(super) fn usable(ports: &Ranges) -> Ranges {
     let impossible = ports.difference(&Ranges::new([(1, u64::from(u16::MAX))]));
     ports.difference(&impossible)
 }
 
-/// Takes `n` ports out of `free`, from a drawn place on: what was just given back is not taken
-/// again at once.
+/// Takes `n` ports from `free`, starting at a random position so that recently released ports are
+/// not reused immediately.
 pub(super) fn take_ports(free: &mut Ranges, n: u64, random: &mut Random) -> Vec<u16> {
     if n == 0 {
         return Vec::new();

@@ -1,4 +1,5 @@
-//! Idle jobs as demand for the master: one entry for each line of identical jobs, in queue order.
+//! Reports idle jobs to the master as demand: one entry per line (a queue of identical idle jobs),
+//! in scheduling order.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,9 +17,9 @@ use super::accounts::Rank;
 use super::idle::Place;
 use super::job::{JobKey, Size, State};
 
-/// The most lines of a role that are stated, and so considered for backfill.
+/// The maximum number of lines per role that are reported, and therefore considered for backfill.
 const LINES_MAX: usize = 64;
-/// The most consecutive jobs of one line that room is reserved for.
+/// The maximum number of consecutive jobs of one line for which resources are reserved.
 const AHEAD_MAX: usize = 64;
 /// Requirements can depend on the time, so they are evaluated again after this long.
 const ELIGIBLE_FOR: Duration = Duration::from_secs(60);
@@ -36,7 +37,7 @@ pub(super) struct Eligibility {
 }
 
 impl Core {
-    /// The lines that the queue's own limits let start, by role and in order.
+    /// The lines that the queue's own limits allow to start, by role and in scheduling order.
     pub(super) fn heads_by_role(&self) -> BTreeMap<Role, Vec<Head>> {
         let mut heads: BTreeMap<Role, Vec<Head>> = BTreeMap::new();
         for (size, place) in self.idle.heads() {
@@ -51,7 +52,7 @@ impl Core {
         heads
     }
 
-    /// The entries for the lines of one role.
+    /// The demand entries for the lines of one role.
     pub(super) fn entries(&mut self, heads: &[Head]) -> Vec<(Size, Waiting)> {
         // Lines that cannot start must not take the turn of others.
         let (mut live, mut stuck) = (Vec::new(), Vec::new());
@@ -168,7 +169,8 @@ impl Core {
         shape
     }
 
-    /// Names a line for the master and for operators: its account, and a hash of what it asks.
+    /// A line's key for the master and for operators: its account and a hash of its resource
+    /// request.
     fn demand_key(&self, size: Size) -> String {
         let Size {
             cpus_milli,
@@ -238,7 +240,7 @@ impl Core {
             && self.accepts_user(size, offer)
     }
 
-    /// If several users share an account, the agent itself refuses the jobs of the others.
+    /// If several users share an account, the agent itself rejects the jobs of the other users.
     fn accepts_user(&self, size: Size, agent: &Offer) -> bool {
         let accepts = |uid: &Option<u32>| {
             let user = uid.map(|uid| uid.to_string());
@@ -275,7 +277,8 @@ impl Core {
         Some(reason)
     }
 
-    /// How many idle jobs of its role go before an idle job, at the accounts' present usage.
+    /// How many idle jobs of the same role are ahead of an idle job, at the accounts' current
+    /// usage.
     pub fn ahead_of(&self, key: JobKey) -> Option<usize> {
         let job = self.jobs.get(&key).filter(|job| job.state == State::Idle)?;
         let place = (

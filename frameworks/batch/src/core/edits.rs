@@ -81,7 +81,7 @@ pub(crate) fn applied(current: &JobSpec, changes: &JobSpec) -> JobSpec {
     merged(&current, &changes)
 }
 
-/// Validates changes, and turns attributes such as `Args` into the fields that they stand for.
+/// Validates changes, and converts attributes such as `Args` to the corresponding fields.
 pub(super) fn checked(changes: JobSpec) -> Result<JobSpec, InvalidQueueRequest> {
     let changes = edit::interpreted(changes)?;
     let other = JobSpec {

@@ -16,76 +16,76 @@ pub const TEXT_MAX: usize = 1024 * 1024 - 4096;
 /// One event.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Event<'a> {
-    /// 000.
+    /// 000: a job was submitted.
     Submitted {
         /// The submitting host.
         host: &'a str,
-        /// The node of a graph that it is.
+        /// The job's DAG node name, if any.
         node: Option<&'a str>,
     },
-    /// 001.
+    /// 001: a run started.
     Executing {
         /// The agent's host.
         host: &'a str,
-        /// Where it serves.
+        /// The agent's URL.
         url: &'a str,
     },
     /// 004: a run that was lost.
     Evicted {
-        /// In words.
+        /// The reason.
         reason: &'a str,
     },
-    /// 004: a run that ended and is tried again.
+    /// 004: a run that ended and is retried.
     Requeued {
-        /// How it ended.
+        /// The exit status.
         exit: Exit,
-        /// In words.
+        /// The reason.
         reason: &'a str,
         /// Bytes of output transferred.
         sent: u64,
     },
     /// 004: a run that ended with a checkpoint.
     Checkpointed,
-    /// 014.
+    /// 014: a node of a parallel job started.
     NodeExecuting {
-        /// Which node of a parallel job.
+        /// The node's index.
         node: u32,
-        /// Where its agent serves.
+        /// The URL of its agent.
         url: &'a str,
     },
-    /// 015.
+    /// 015: a node of a parallel job terminated.
     NodeTerminated {
-        /// Which node of a parallel job.
+        /// The node's index.
         node: u32,
-        /// How.
+        /// The exit status.
         exit: Exit,
     },
-    /// 005.
+    /// 005: a job terminated.
     Terminated {
-        /// What it requested.
+        /// The requested resources.
         size: Size,
-        /// How.
+        /// The exit status.
         exit: Exit,
         /// Bytes of output transferred.
         sent: u64,
     },
-    /// 009.
+    /// 009: a job was removed.
     Aborted {
-        /// In words.
+        /// The reason.
         reason: &'a str,
     },
-    /// 012.
+    /// 012: a job was held.
     Held {
-        /// In words.
+        /// The reason.
         reason: &'a str,
         /// HTCondor's code.
         code: u32,
         /// HTCondor's subcode.
         subcode: u32,
     },
-    /// 013.
+    /// 013: a job was released.
     Released {
-        /// In words.
+        /// The reason.
         reason: &'a str,
     },
     /// 006: the peak memory of a run has grown.
@@ -100,16 +100,16 @@ pub enum Event<'a> {
     },
     /// 033: the job set an attribute.
     AttributeSet {
-        /// Which.
+        /// The attribute's name.
         name: &'a str,
         /// Its expression.
         value: &'a str,
     },
     /// 033: a user changed its priority.
     PriorityChanged {
-        /// The old one.
+        /// The old priority.
         from: i32,
-        /// The new one.
+        /// The new priority.
         to: i32,
     },
     /// 035: a cluster with late materialization.
@@ -117,21 +117,21 @@ pub enum Event<'a> {
         /// The submitting host.
         host: &'a str,
     },
-    /// 036: its last job has left.
+    /// 036: the last job of such a cluster has left the queue.
     ClusterRemoved {
-        /// How many were materialized.
+        /// The number of materialized jobs.
         jobs: u32,
-        /// Whether those were all.
+        /// Whether all jobs were materialized.
         is_complete: bool,
     },
-    /// 037.
+    /// 037: late materialization was paused.
     FactoryPaused {
-        /// In words.
+        /// The reason.
         reason: &'a str,
     },
-    /// 038.
+    /// 038: late materialization was resumed.
     FactoryResumed {
-        /// In words.
+        /// The reason.
         reason: &'a str,
     },
 }
@@ -173,7 +173,7 @@ impl Core {
         })
     }
 
-    /// Adds an event to the job's logs, durable with the rest of this step.
+    /// Adds an event to the job's logs. It is persisted with the rest of this step.
     pub(super) fn log(&mut self, now: Timestamp, key: JobKey, event: Event<'_>) {
         let mut records = std::mem::take(&mut self.out.persist);
         self.log_to(&mut records, now, key, event);
@@ -429,7 +429,7 @@ fn clock(at: Timestamp, zone: &TimeZone) -> impl std::fmt::Display + use<> {
     format!("{} {}", local.date(), local.time())
 }
 
-/// Text that stays on its line.
+/// Replaces control characters with spaces, so that the text stays on one line.
 fn line(text: &str) -> String {
     let clean = |c: char| if c.is_control() { ' ' } else { c };
     text.chars().map(clean).collect()
@@ -450,7 +450,7 @@ fn ending(out: &mut String, exit: Exit) {
     };
 }
 
-/// CPU time on the first line that says "Remote", nothing on the local ones.
+/// Writes the usage lines: the CPU time on the "Remote" lines and zero on the local ones.
 fn usage(out: &mut String, exit: Exit, names: &[&str]) {
     use std::fmt::Write as _;
     let shown = |ns: u64| {

@@ -1,8 +1,8 @@
-//! Stopping a run whose files matter to the next one.
+//! Eviction of a run whose files the next run needs.
 //!
-//! A job may save its state when it gets SIGTERM. If it runs in its initial directory, or with
-//! `ON_EXIT_OR_EVICT`, it must not start again before it has exited and its files are stored. Its
-//! hold is visible and logged at once.
+//! A job may save its state when it receives SIGTERM. If it runs in its initial directory, or with
+//! `ON_EXIT_OR_EVICT`, it must not restart before it has exited and its files are stored. A hold is
+//! visible and logged immediately.
 
 use allotment_framework_sdk::Call;
 use allotment_types::Timestamp;
@@ -12,7 +12,7 @@ use super::actions::HELD_BY_USER;
 use super::event_log::Event;
 use super::job::{Job, JobKey, Running, State};
 
-/// A run that was told to stop. The job's `reason` says why.
+/// The eviction of a run that is being killed. The job's `reason` gives the cause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Eviction {
     /// The code and subcode with which the job is held afterwards; `None`: it becomes idle.
@@ -36,7 +36,7 @@ impl Core {
         }
     }
 
-    /// Tells the job's run to stop if its end must be waited for, and returns whether it must.
+    /// Kills the job's run if the queue must wait for it to end, and returns whether it must.
     pub(super) fn begin_eviction(
         &mut self,
         now: Timestamp,
@@ -104,7 +104,8 @@ impl Core {
         }
     }
 
-    /// Holds or requeues a job whose evicted run is over. False if the run was not evicted.
+    /// Holds or requeues a job whose evicted run has ended. Returns `false` if the run was not
+    /// evicted.
     pub(super) fn end_eviction(&mut self, now: Timestamp, key: JobKey, run: &Running) -> bool {
         let (Some(eviction), Some(job)) = (run.eviction, self.jobs.get_mut(&key)) else {
             return false;

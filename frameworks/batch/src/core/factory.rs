@@ -85,7 +85,7 @@ impl Core {
         self.factories.due.insert(id);
     }
 
-    /// A job changed or ended.
+    /// Updates the factory after one of its jobs changed or ended.
     pub(super) fn note_for_factory(&mut self, key: JobKey) {
         let Some(factory) = self.factories.all.get_mut(&key.cluster) else {
             return;
@@ -210,7 +210,7 @@ impl Core {
         true
     }
 
-    /// Logs the end of a cluster that has a factory, and forgets the factory.
+    /// Logs the end of a cluster that has a factory, and removes the factory.
     pub(super) fn end_factory(&mut self, now: Timestamp, id: u32) {
         let is_complete = self.unmaterialized(id).is_empty();
         if let Some(factory) = self.factories.all.remove(&id) {
@@ -219,7 +219,7 @@ impl Core {
         }
     }
 
-    /// A job that is not materialized yet, with the reason.
+    /// The view of a job that is not materialized yet, with the reason.
     pub fn preview(&self, key: JobKey) -> Option<JobView> {
         let id = key.cluster;
         let pending = self.unmaterialized(id);

@@ -129,8 +129,8 @@ impl Framework for Core {
         Self::next_deadline(self)
     }
 
-    /// The clusters with held or idle jobs. The edge adds the reasons, which depend on the agents,
-    /// and the jobs in the history.
+    /// Explains the clusters with held or idle jobs. The I/O layer adds the reasons, which depend
+    /// on the agents, and the jobs in the history.
     fn explain(&mut self, _: Timestamp, query: &Query) -> Vec<Explanation> {
         let mut clusters = self.clusters();
         if let Some(subject) = &query.subject {

@@ -1,9 +1,10 @@
-//! Room for all nodes of a parallel job at once.
+//! Gang scheduling: collects resources for all nodes of a parallel job at once.
 //!
-//! A master that plans reserves the room and offers it at once. With any other:
-//! Offers are held for one job at a time, the one whose turn it is, until all its nodes fit. They are held
-//! beyond a moment only while they and what this queue's runs will give back are enough: a job that the
-//! cluster is too small for keeps nobody waiting.
+//! A master that supports planning reserves the resources and offers them together. With any other
+//! master, the queue holds offers for one job at a time, the one whose turn it is, until all its
+//! nodes fit. It holds them for more than a moment only while they, together with the resources of
+//! the queue's own runs, would be enough. A job that is too large for the cluster therefore blocks
+//! no other job.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,22 +20,24 @@ use super::matching::{Seat, UNFILLED};
 use super::room::Room;
 use crate::submit::spec;
 
-/// Long enough for the master to offer all that is free.
+/// The interval between reviews of held offers: long enough for the master to offer all free
+/// resources.
 const MOMENT: Duration = Duration::from_secs(1);
-/// Runs may never end, so others get their turn after this, for as long.
+/// The longest time that offers are held for one job. Runs may never end, so other jobs then get
+/// their turn for the same duration.
 const HELD_MAX: Duration = Duration::from_secs(3600);
-/// How long nothing is held for a job that found too little.
+/// How long no offers are held for a job that found too few resources.
 const REST: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Default)]
 pub(super) struct Gathering {
-    /// For whom offers are held, and since when.
+    /// The job for which offers are held, and since when.
     job: Option<(JobKey, Timestamp)>,
-    /// Copies of the offers that are held.
+    /// Copies of the held offers.
     pub(super) offers: Vec<Offer>,
-    /// When it is decided anew whether that is of use.
+    /// When to check again whether holding them is useful.
     review: Timestamp,
-    /// Until when nothing is held for these.
+    /// The jobs for which no offers are held, and until when.
     resting: BTreeMap<JobKey, Timestamp>,
 }
 
@@ -48,7 +51,7 @@ impl Gathering {
     }
 }
 
-/// One offer for each agent.
+/// Merges offers into one per agent.
 fn pooled(offers: &[Offer]) -> Vec<Offer> {
     let mut pools: BTreeMap<&AgentId, Offer> = BTreeMap::new();
     for offer in offers {
@@ -61,7 +64,7 @@ fn pooled(offers: &[Offer]) -> Vec<Offer> {
 }
 
 impl Core {
-    /// Starts the parallel jobs that fit, and holds what the next one needs.
+    /// Starts the parallel jobs that fit, and holds offers for the next one.
     pub(super) fn gather(&mut self, now: Timestamp, open: &mut OfferSet) {
         self.gathering.offers.clear();
         let before = self.gathering.job.take();
@@ -76,7 +79,7 @@ impl Core {
         heads.sort_unstable();
         let mut offers: Vec<Offer> = open.iter().map(|offer| Offer::clone(offer)).collect();
         for (_, turn, place @ (_, _, key), size) in heads {
-            // Once something is held for it, it keeps its turn.
+            // A job keeps its turn once offers are held for it.
             let has_earmark = offers.iter().any(|offer| {
                 self.scheduler.plan().earmark(&offer.id).is_some() && self.may_use(size, offer)
             });
@@ -93,7 +96,7 @@ impl Core {
             let (sizes, pools) = (self.node_sizes(key), pooled(&offers));
             if let Some(places) = self.place_nodes(now, &sizes, &pools) {
                 self.launch_nodes(now, key, &pools, &places, (&mut offers, open));
-                // The next of its line may fit as well.
+                // The next job of the same size may fit too.
                 self.scheduler.wake();
             } else if !self.scheduler.plan().is_supported
                 && self.gathering.job.is_none()
@@ -134,7 +137,7 @@ impl Core {
         self.gathering.offers = offers.extract_if(.., is_of_use).collect();
     }
 
-    /// What would be on offer if all runs of this queue ended.
+    /// The offers that would be available if all runs of this queue ended.
     fn with_own_runs(&self, offers: &[Offer]) -> Vec<Offer> {
         let mut used: BTreeMap<&AgentId, Resources> = BTreeMap::new();
         for (task, key) in &self.tasks {
@@ -155,7 +158,7 @@ impl Core {
         pooled(&offers.iter().cloned().chain(used).collect::<Vec<_>>())
     }
 
-    /// Gives back what is held in vain.
+    /// Releases held offers that cannot lead to a launch.
     pub(super) fn review_gathering(&mut self, now: Timestamp) {
         let n_resting = self.gathering.resting.len();
         self.gathering.resting.retain(|_, until| *until > now);
@@ -182,12 +185,12 @@ impl Core {
         }
     }
 
-    /// For which job offers are held, and of how many agents.
+    /// The job for which offers are held, and the number of agents that they come from.
     pub(crate) fn gathers_for(&self) -> Option<(JobKey, usize)> {
         Some((self.gathering.job?.0, pooled(&self.gathering.offers).len()))
     }
 
-    /// What the nodes of a job ask, and how many neighbours ask that.
+    /// The node sizes of a job, each with the number of consecutive nodes that have it.
     pub(super) fn node_sizes(&mut self, key: JobKey) -> Vec<(Size, u32)> {
         let (Some(job), Some(cluster)) = (self.jobs.get(&key), self.clusters.get(&key.cluster))
         else {
@@ -209,8 +212,8 @@ impl Core {
         sizes.collect()
     }
 
-    /// For each node its size and its pool. Nodes with the least choice choose first, and all spread over
-    /// the machines that they like best.
+    /// Returns each node's size and the index of its merged offer. Nodes with the fewest candidates
+    /// choose first, and nodes spread over their highest-ranked machines.
     fn place_nodes(
         &self,
         now: Timestamp,
@@ -248,7 +251,7 @@ impl Core {
         Some(places.concat())
     }
 
-    /// Starts all nodes, and takes the offers that they use out of `offers`.
+    /// Launches all nodes and removes the offers that they use from `offers`.
     fn launch_nodes(
         &mut self,
         now: Timestamp,

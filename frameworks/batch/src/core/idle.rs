@@ -1,7 +1,7 @@
-//! Jobs that wait for an offer, in their order, by what they ask.
+//! Idle jobs in scheduling order, grouped by resource request.
 //!
-//! Jobs of one size stand in one line, so that filling an offer looks at the head of each line
-//! and not at every job: the cost of a launch grows with the number of different sizes.
+//! Jobs of one size form a line (a sorted queue), so filling an offer examines only the head of
+//! each line and not every job. The cost of a launch grows with the number of distinct sizes.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,7 @@ use allotment_types::Timestamp;
 
 use super::job::{JobKey, Size};
 
-/// Priority first, then submission, then number.
+/// The sort key of an idle job: priority, then submission time, then job id.
 pub type Place = (Reverse<i32>, Timestamp, JobKey);
 
 /// All idle jobs.
@@ -18,36 +18,36 @@ pub type Place = (Reverse<i32>, Timestamp, JobKey);
 pub struct Idle {
     lines: BTreeMap<Size, BTreeSet<Place>>,
     len: usize,
-    /// How often a job came or went.
+    /// A version counter, incremented on each insertion and removal.
     changes: u64,
 }
 
-/// Jobs of one size that wait.
+/// The idle jobs of one size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Waiting {
-    /// What each asks.
+    /// The resource request of each job.
     pub size: Size,
-    /// How many.
+    /// The number of jobs.
     pub count: usize,
 }
 
 impl Idle {
-    /// How many wait.
+    /// The number of idle jobs.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether none waits.
+    /// Whether there are no idle jobs.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// How often a job came or went.
+    /// A version counter, incremented on each insertion and removal.
     pub const fn changes(&self) -> u64 {
         self.changes
     }
 
-    /// The sizes whose first jobs come first, at most so many.
+    /// Up to `most` sizes, ordered by their first jobs.
     pub fn first_sizes(&self, most: usize) -> Vec<Waiting> {
         let heads = self.lines.iter().filter_map(|(size, line)| {
             let (size, count) = (*size, line.len());
@@ -59,7 +59,7 @@ impl Idle {
         heads.into_iter().map(|(_, waiting)| waiting).collect()
     }
 
-    /// Puts a job into its line.
+    /// Adds a job to its line.
     pub fn insert(&mut self, size: Size, priority: i32, submitted: Timestamp, job: JobKey) {
         let line = self.lines.entry(size).or_default();
         if line.insert((Reverse(priority), submitted, job)) {
@@ -68,7 +68,7 @@ impl Idle {
         }
     }
 
-    /// Takes a job out.
+    /// Removes a job from its line.
     pub fn remove(&mut self, size: Size, priority: i32, submitted: Timestamp, job: JobKey) {
         let Some(line) = self.lines.get_mut(&size) else {
             return;
@@ -87,7 +87,7 @@ impl Idle {
         self.lines.get(&size).map_or(0, BTreeSet::len)
     }
 
-    /// The jobs of a line before a place; without one, all of them.
+    /// The jobs of a line that sort before `end`, or all of them for `None`.
     pub fn before(&self, size: Size, end: Option<Place>) -> impl Iterator<Item = Place> {
         let line = self.lines.get(&size).into_iter().flatten().copied();
         line.take_while(move |place| end.is_none_or(|end| *place < end))

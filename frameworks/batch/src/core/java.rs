@@ -4,14 +4,14 @@ use allotment_proto::allot::{JobSpec, StringList};
 
 use super::launch::base_name;
 
-/// HTCondor's number of the universe.
+/// HTCondor's number for the Java universe.
 pub(crate) const UNIVERSE: u32 = 10;
 
 /// Jobs have the same pid in their namespaces and share `/tmp`. Their JVMs would compete for one
 /// statistics file there, and print a warning to standard output.
 const NO_PID_FILE: &str = "-XX:+PerfDisableSharedMem";
 
-/// Makes a Java job an ordinary one. Its files are inputs unless it runs `in_place`.
+/// Converts a Java job to an ordinary command. Its files become inputs unless it runs `in_place`.
 pub(super) fn as_command(spec: &mut JobSpec, in_place: bool) {
     let Some(java) = spec.java.take() else {
         return;

@@ -1,4 +1,4 @@
-//! A cluster, a job, and what is true in each of its states.
+//! Clusters, jobs and the data of each job state.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -30,29 +30,29 @@ impl fmt::Display for JobKey {
     }
 }
 
-/// What one submission made; its jobs share the template.
+/// The jobs created by one submission. They share a template.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Cluster {
-    /// Who submitted it.
+    /// The user who submitted it.
     pub owner: Arc<str>,
-    /// For people.
+    /// The display name.
     pub batch_name: Arc<str>,
-    /// When.
+    /// The submission time.
     pub submitted: Timestamp,
-    /// What all jobs share.
+    /// The description that all jobs share.
     pub template: JobSpec,
-    /// Neighbouring jobs that differ from the template in the same way: the first number, and
-    /// the changes.
+    /// Ranges of consecutive jobs that differ from the template in the same way: the first proc
+    /// number and the changes.
     pub runs: Vec<(u32, Option<JobSpec>)>,
     /// These replace `runs` for their jobs. In ascending order.
     pub tables: Vec<Table>,
     /// How many jobs it was submitted with.
     pub total: u32,
-    /// How many ended well.
+    /// The number of jobs that succeeded.
     pub completed: u32,
-    /// How many ended otherwise.
+    /// The number of jobs that failed.
     pub failed: u32,
-    /// How many were removed.
+    /// The number of jobs that were removed.
     pub removed: u32,
 }
 
@@ -67,7 +67,7 @@ impl Cluster {
         after.saturating_sub(1)
     }
 
-    /// What job `proc` changes to the template. Its texts may hold the marks of a table.
+    /// The changes of job `proc` to the template. Its strings may contain a table's placeholders.
     fn changes(&self, proc: u32) -> Option<&JobSpec> {
         match self.row(proc) {
             Some(row) => Some(row.pattern),
@@ -97,7 +97,7 @@ impl Cluster {
         spec
     }
 
-    /// Where job `proc` writes its events; `None`: nowhere.
+    /// The event log of job `proc`, if it has one.
     pub fn log(&self, proc: u32) -> Option<Cow<'_, str>> {
         let changed = self.changes(proc);
         if changed.is_some_and(|spec| spec.reset.contains(&8)) {
@@ -112,7 +112,7 @@ impl Cluster {
         })
     }
 
-    /// The image that job `proc` runs from; `None`: from none.
+    /// The container image of job `proc`, if it has one.
     pub fn image(&self, proc: u32) -> Option<&str> {
         let changed = self.changes(proc);
         if changed.is_some_and(|spec| spec.reset.contains(&25)) {
@@ -133,7 +133,7 @@ impl Cluster {
         own.or(self.template.hold).unwrap_or(false)
     }
 
-    /// For whom job `proc` counts: its accounting group, or its owner.
+    /// The account that job `proc` is charged to: its accounting group, or its owner.
     pub fn account(&self, proc: u32) -> &str {
         let own = self
             .changes(proc)
@@ -142,7 +142,7 @@ impl Cluster {
         own.unwrap_or(&self.owner)
     }
 
-    /// Whether job `proc` says which machines will do, or which it likes, or takes of what jobs share.
+    /// Whether job `proc` has requirements, a rank, concurrency limits or custom resources.
     pub fn is_choosy(&self, proc: u32) -> bool {
         let says = |spec: &JobSpec| {
             let shares =
@@ -152,7 +152,7 @@ impl Cluster {
         says(&self.template) || self.changes(proc).is_some_and(says)
     }
 
-    /// What job `proc` asks of an agent, and its priority, after a user's `edits`.
+    /// The resource request and priority of job `proc`, after a user's `edits`.
     pub fn asks(&self, proc: u32, edits: Option<&JobSpec>, default_memory_mib: u64) -> (Size, i32) {
         let changes = self.changes(proc);
         let pick = |of: fn(&JobSpec) -> Option<u64>, number: u32| {
@@ -184,8 +184,8 @@ impl Cluster {
     }
 }
 
-/// What a job gets that asks for no cores. One of universe scheduler takes none, as in HTCondor: whoever
-/// runs a graph would keep its nodes from the last core.
+/// The CPUs of a job without a CPU request. A scheduler-universe job gets none, as in HTCondor:
+/// otherwise a DAG's runner could take the last core from its own nodes.
 pub const fn default_cpus_milli(universe: Option<u32>) -> u64 {
     if matches!(universe, Some(7)) { 0 } else { 1000 }
 }
@@ -211,44 +211,44 @@ pub fn n_nodes(spec: &JobSpec) -> Option<u64> {
     Some(nodes.iter().map(|nodes| u64::from(nodes.count)).sum())
 }
 
-/// How many ports of the agent lead to the job.
+/// The number of host ports that the job's services need.
 fn n_services(spec: &JobSpec) -> Option<u64> {
     let container = spec.container.as_ref()?;
     u64::try_from(container.services.len()).ok()
 }
 
-/// What a job asks of an agent.
+/// A job's resource request, with its account and autocluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Size {
     /// Thousandths of a core.
     pub cpus_milli: u64,
     /// MiB.
     pub memory_mib: u64,
-    /// MiB; 0: none is asked.
+    /// MiB. 0 means no request.
     pub disk_mib: u64,
-    /// How long the agent has to stay, in seconds; 0: nobody says.
+    /// How long the agent must remain available, in seconds. 0 means undeclared.
     pub runtime_secs: u64,
-    /// How many of the agent's ports, whichever they are.
+    /// The number of host ports. Any ports will do.
     pub ports: u64,
-    /// How many GPUs.
+    /// The number of GPUs.
     pub gpus: u64,
-    /// How many times all that at once; 0: it is no parallel job.
+    /// The number of nodes that need these resources at once. 0 means that the job is not parallel.
     pub nodes: u64,
     /// It may run on revocable cores.
     pub revocable: bool,
-    /// For whom it counts.
+    /// The number of the account that the job is charged to.
     pub account: u32,
-    /// Which jobs want the same machines; 0: any will do.
+    /// The job's autocluster. 0 means that any machine matches.
     pub autocluster: u32,
 }
 
 impl Size {
-    /// Of all nodes together, taking each for as large as node 0.
+    /// The CPUs of all nodes together, assuming that each is as large as node 0.
     pub fn all_cpus_milli(&self) -> u64 {
         self.cpus_milli * self.nodes.max(1)
     }
 
-    /// As resources of an offer, without the ports: which ones is open until there is an offer.
+    /// Converts to offer resources, excluding ports, which are chosen once there is an offer.
     pub fn resources(&self) -> Resources {
         let cpus = Fixed::from_thousandths(self.cpus_milli);
         let mut asked = Resources::cpus_mem(cpus, Fixed::units(self.memory_mib));
@@ -261,18 +261,18 @@ impl Size {
     }
 }
 
-/// How a run ended.
+/// The exit status and resource usage of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Exit {
-    /// The exit code, when it ended by itself.
+    /// The exit code, if the program exited normally.
     pub code: Option<i32>,
-    /// The signal, when one ended it.
+    /// The signal that terminated the program, if any.
     pub signal: Option<i32>,
-    /// Of the whole process tree.
+    /// User CPU time of the whole process tree.
     pub user_cpu_ns: u64,
-    /// Of the whole process tree.
+    /// System CPU time of the whole process tree.
     pub system_cpu_ns: u64,
-    /// Of the whole process tree.
+    /// Peak resident memory of the whole process tree.
     pub max_rss_bytes: u64,
 }
 
@@ -281,32 +281,32 @@ pub struct Exit {
 pub struct Run {
     /// Its task.
     pub task: TaskId,
-    /// Where.
+    /// The agent that runs it.
     pub agent: AgentId,
     /// The agent's host name.
     pub host: Arc<str>,
-    /// Where the agent serves.
+    /// The agent's URL.
     pub agent_url: Arc<str>,
     /// When it was launched.
     pub launched: Timestamp,
     /// When it was first seen running.
     pub started: Option<Timestamp>,
-    /// The agent's ports that lead to its services, in their order.
+    /// The host ports of its services, in the order of the services.
     pub ports: Vec<u16>,
-    /// Where its standard output and error go, when that depends on the machine.
+    /// The destinations of its standard output and error, if they depend on the machine.
     pub outputs: Vec<String>,
     /// Which of the submitter's files it uses without a transfer.
     pub direct: Direct,
 }
 
-/// What is true of a job in each state.
+/// The state of an unfinished job, with that state's data.
 #[derive(Debug, Clone, PartialEq)]
 pub enum State {
     /// Waits for an offer.
     Idle,
     /// Launched.
     Running(Box<Running>),
-    /// Waits for a user.
+    /// On hold until it is released.
     Held {
         /// HTCondor's HoldReasonCode.
         code: u32,
@@ -315,35 +315,35 @@ pub enum State {
     },
 }
 
-/// A run that has not been dealt with to its end.
+/// A run whose end is not yet fully processed.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Running {
     /// The run.
     pub run: Run,
-    /// Since when the master says that it knows neither the task nor its agent.
+    /// Since when the master has reported both the task and its agent as unknown.
     pub unknown_since: Option<Timestamp>,
-    /// What it waits for on its agent, in the agent's words: its image is being pulled.
+    /// The agent's message about what the run is waiting for, such as an image pull.
     pub waits_for: Option<Arc<str>>,
-    /// It has ended and its output is being transferred.
+    /// Set when the run has ended and its output is being transferred.
     pub ending: Option<Ending>,
-    /// What it takes of what jobs share.
+    /// The concurrency limits that it consumes.
     pub shares: Arc<[Share]>,
-    /// For whom it counts, and how many thousandths of a core.
+    /// The account that it is charged to, and its CPUs in thousandths of a core.
     pub counts_for: (u32, u64),
-    /// Of a parallel job the nodes from 1 on.
+    /// For a parallel job, nodes 1 and above.
     pub nodes: Vec<Node>,
-    /// The output of node 0 is here, and other nodes are waited for.
+    /// The output of node 0 has been transferred, and the job waits for the other nodes.
     pub transferred: bool,
-    /// Node 0 has ended, and the others are to.
+    /// Node 0 has ended, and the other nodes are being stopped.
     pub closing: bool,
-    /// It was told to stop, and the queue waits for its end.
+    /// Set when the run is being killed and the queue waits for it to end.
     pub eviction: Option<Eviction>,
     /// Its CPU time and peak memory so far, and when they were measured.
     pub usage: Option<(Exit, Timestamp)>,
 }
 
 impl Running {
-    /// A run that takes nothing yet.
+    /// A run that is not yet charged to any limit or account.
     pub fn new(run: Run) -> Self {
         Self {
             run,
@@ -369,7 +369,7 @@ impl Running {
         std::iter::once(&self.run).chain(nodes.map(|node| &node.run))
     }
 
-    /// One of them.
+    /// The run of `task`, among those that are not done.
     pub fn of(&self, task: &TaskId) -> Option<&Run> {
         self.runs().find(|run| run.task == *task)
     }
@@ -380,12 +380,12 @@ impl Running {
 pub struct Node {
     /// Its run.
     pub run: Run,
-    /// How far it is.
+    /// The node's state.
     pub state: NodeState,
 }
 
 impl Node {
-    /// Just launched.
+    /// A node that was just launched.
     pub const fn new(run: Run) -> Self {
         Self {
             run,
@@ -394,29 +394,29 @@ impl Node {
     }
 }
 
-/// How far a node is.
+/// The state of a node of a parallel job.
 #[derive(Debug, Clone, PartialEq)]
 pub enum NodeState {
     /// Launched.
     Runs,
-    /// It ended so; this is said once its output is here.
+    /// Exited with this status. The acknowledgement is sent once its output is transferred.
     Ending(Exit, Option<Call>),
-    /// Nothing more comes of it.
+    /// Fully processed.
     Done,
 }
 
 /// A run that has ended.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Ending {
-    /// How.
+    /// The exit status.
     pub exit: Exit,
-    /// When, by the agent's clock or ours.
+    /// The end time, by the agent's clock or the queue's.
     pub at: Timestamp,
-    /// What the agent adds: that the disk was full.
+    /// A remark from the agent, for example that the disk was full.
     pub remark: Option<String>,
     /// Bytes being transferred.
     pub sent: u64,
-    /// Said once all is recorded.
+    /// The acknowledgement to send once everything is persisted.
     pub acknowledgement: Option<Call>,
 }
 
@@ -427,9 +427,9 @@ pub struct Job {
     pub state: State,
     /// When the state began.
     pub since: Timestamp,
-    /// What it asks.
+    /// Its resource request.
     pub size: Size,
-    /// Higher first.
+    /// Higher values run first.
     pub priority: i32,
     /// How often it was launched.
     pub starts: u32,
@@ -441,16 +441,16 @@ pub struct Job {
     pub holds: u32,
     /// How the latest finished run ended.
     pub exit: Option<Exit>,
-    /// The latest run, when it is over.
+    /// The latest run, once it has ended.
     pub last: Option<Box<Run>>,
     /// Why it is held or runs again.
     pub reason: Option<Arc<str>>,
-    /// What a user changed of its description since it was submitted.
+    /// The changes that a user made to its description after submission.
     pub edits: Option<Box<JobSpec>>,
 }
 
 impl Job {
-    /// As submitted.
+    /// A newly submitted job.
     pub fn new(size: Size, priority: i32, since: Timestamp) -> Self {
         Self {
             state: State::Idle,
@@ -476,7 +476,7 @@ impl Job {
         }
     }
 
-    /// Remembers a run that is over, and what it was measured to use.
+    /// Records a run that has ended, with its measured usage.
     pub(super) fn keep(&mut self, running: &Running) {
         self.last = Some(Box::new(running.run.clone()));
         self.exit = running.usage.map(|(usage, _)| usage).or(self.exit);
@@ -491,7 +491,7 @@ impl Job {
         }
     }
 
-    /// The same, to be changed.
+    /// Mutable access to its run, if it has one.
     pub fn running_mut(&mut self) -> Option<&mut Running> {
         match &mut self.state {
             State::Running(running) => Some(running),
@@ -499,7 +499,7 @@ impl Job {
         }
     }
 
-    /// The whole description of this job, which is `key` of `cluster`, as it stands now.
+    /// The job's complete current description, including edits. The job is `key` in `cluster`.
     pub fn spec(&self, key: JobKey, cluster: &Cluster) -> JobSpec {
         let submitted = cluster.spec(key.proc);
         match &self.edits {
@@ -509,14 +509,14 @@ impl Job {
     }
 }
 
-/// How a job wants its files moved.
+/// A job's file transfer mode.
 pub fn file_transfer(spec: &JobSpec) -> FileTransfer {
     spec.file_transfer
         .and_then(|mode| FileTransfer::try_from(mode).ok())
         .unwrap_or(FileTransfer::IfNeeded)
 }
 
-/// The value of one of a job's attributes, if it is a text.
+/// The value of one of a job's attributes, if it is a string.
 pub(super) fn text_attribute(spec: &JobSpec, name: &str) -> Option<String> {
     let mut attributes = spec.attributes.iter().flat_map(|list| &list.items);
     match attributes

@@ -1,5 +1,5 @@
-//! A job as an ad: HTCondor's names for what a [`JobView`] says. Policies look at it, and the `condor_`
-//! commands print it.
+//! Converts a [`JobView`] to a ClassAd with HTCondor's attribute names. Policies are evaluated
+//! against it, and the `condor_` commands print it.
 
 use allotment_classads::{Ad, Expression, Surroundings, Value};
 use allotment_proto::allot::{FileTransfer, JobSpec, JobVariables, JobView};
@@ -18,7 +18,7 @@ pub fn status(state: &str) -> i64 {
     }
 }
 
-/// Attributes that need no [`JobView::spec`], of those that programs ask for all the time.
+/// Frequently queried attributes that need no [`JobView::spec`].
 pub const BRIEF: [&str; 20] = [
     "ClusterId",
     "Cmd",
@@ -41,10 +41,11 @@ pub const BRIEF: [&str; 20] = [
     "RemoveReason",
     "UserLog",
 ];
-/// As HTCondor has it for spooled jobs: ten days to fetch the output.
+/// HTCondor's default for spooled jobs: they stay in the queue for ten days so that their output
+/// can be fetched.
 const SPOOLED_STAYS: &str = "JobStatus == 4 && time() - CompletionDate < 864000";
 
-/// An ad, and the only names that are wanted in it.
+/// An ad under construction, with an optional list of the only attributes to include.
 struct Writer<'a>(Ad, Option<&'a [String]>);
 
 impl Writer<'_> {
@@ -94,13 +95,13 @@ impl Writer<'_> {
     }
 }
 
-/// The ad of a job at `now`, in seconds since 1970. What only its description says needs
-/// [`JobView::spec`].
+/// The ad of a job at `now`, in seconds since 1970. Attributes that come only from the job's
+/// description need [`JobView::spec`].
 pub fn of(view: &JobView, now: f64) -> Ad {
     written(view, now, None)
 }
 
-/// As much of it as these attributes need.
+/// The part of a job's ad that is needed to evaluate these attributes.
 pub fn part(view: &JobView, now: f64, names: &[String]) -> Ad {
     let ad = written(view, now, Some(names));
     let is_closed = ad
@@ -109,7 +110,7 @@ pub fn part(view: &JobView, now: f64, names: &[String]) -> Ad {
     if is_closed { ad } else { of(view, now) }
 }
 
-/// Whether a completed job is still to be found in the queue.
+/// Whether a completed job is still left in the queue.
 pub fn stays(view: &JobView, now: f64) -> bool {
     let ad = of(view, now);
     #[expect(clippy::cast_possible_truncation, reason = "seconds")]
@@ -187,7 +188,7 @@ fn written(view: &JobView, now: f64, only: Option<&[String]>) -> Ad {
     ad.0
 }
 
-/// A job as it would be submitted.
+/// The view of a job as it would be submitted.
 pub fn submitted(spec: &JobSpec) -> JobView {
     const DEFAULT_MEMORY_MIB: u64 = 128;
     let spec = spec.clone();
@@ -220,7 +221,7 @@ fn or_null(path: &str) -> &str {
     if path.is_empty() { "/dev/null" } else { path }
 }
 
-/// How often and how long it ran.
+/// Adds the attributes for run counts, run time and resource usage.
 fn runs(ad: &mut Writer<'_>, view: &JobView, now: f64) {
     ad.whole("NumJobStarts", view.starts);
     ad.whole("NumShadowStarts", view.starts);
@@ -265,7 +266,7 @@ fn runs(ad: &mut Writer<'_>, view: &JobView, now: f64) {
     }
 }
 
-/// How its latest run ended, and why it stands where it does.
+/// Adds the attributes for the latest exit status and for the hold or removal reason.
 fn ended(ad: &mut Writer<'_>, view: &JobView) {
     let signal = view.exit_signal;
     if signal.is_some() || view.exit_code.is_some() {
@@ -292,7 +293,7 @@ fn ended(ad: &mut Writer<'_>, view: &JobView) {
     }
 }
 
-/// What its submit file says beside that.
+/// Adds the remaining attributes from the job's description.
 fn described(ad: &mut Writer<'_>, spec: &JobSpec) {
     let joined = |list: &allotment_proto::allot::StringList| list.items.join(",");
     let environment = spec.environment.iter().flat_map(|list| &list.items);

@@ -1,12 +1,12 @@
-//! The unfinished jobs, side by side by cluster and number.
+//! The unfinished jobs, stored contiguously per cluster and indexed by proc number.
 //!
-//! A tree of a million jobs that come in their order has half-empty nodes and takes twice the memory.
+//! A B-tree of a million jobs inserted in order has half-empty nodes and takes twice the memory.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::job::{Job, JobKey};
 
-/// The jobs of one cluster, from its first unfinished one on.
+/// The jobs of one cluster, starting at its first unfinished job.
 #[derive(Debug, Default)]
 struct Procs {
     first: u32,
@@ -33,7 +33,8 @@ impl Jobs {
         self.len
     }
 
-    /// Makes room for `more` jobs of a cluster, so that a large one does not grow by doubling.
+    /// Reserves capacity for `more` jobs of a cluster, so that a large one does not grow by
+    /// doubling.
     pub(super) fn reserve(&mut self, cluster: u32, more: usize) {
         if more > 0 {
             let procs = self.clusters.entry(cluster).or_default();
@@ -88,7 +89,7 @@ impl Jobs {
         Some(job)
     }
 
-    /// Those of one cluster, from a number on.
+    /// The jobs of one cluster, starting at `proc`.
     pub(super) fn of(&self, cluster: u32, proc: u32) -> impl Iterator<Item = (JobKey, &Job)> {
         let procs = self.clusters.get(&cluster).into_iter();
         procs.flat_map(move |procs| procs.from(JobKey { cluster, proc }))

@@ -1,7 +1,9 @@
-//! Files that the queue keeps itself: checkpoints, and all of submissions from other machines.
+//! The spool: files that the queue stores itself, namely checkpoints and all files of remote
+//! submissions.
 //!
-//! A cluster has a folder. `in/PATH` is what `PATH` was on the submitting machine, `out/JOB/PATH` what is to
-//! become it, and `checkpoints/JOB/N` has the `files`, `stdout` and `stderr` of a job's Nth checkpoint.
+//! Each cluster has a directory. `in/PATH` is a copy of `PATH` on the submitting machine,
+//! `out/JOB/PATH` is output destined for that `PATH`, and `checkpoints/JOB/N` holds the `files`,
+//! `stdout` and `stderr` of a job's Nth checkpoint.
 
 use std::collections::BTreeSet;
 
@@ -11,17 +13,17 @@ use allotment_types::TaskId;
 use super::Core;
 use super::job::JobKey;
 
-/// With whose rights the files of a job are touched.
+/// Determines the user as whom a job's files are accessed.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Access {
-    /// Its owner; `None`: the queue's own.
+    /// The job's owner. `None` means the queue's own user.
     pub user: Option<JobUser>,
-    /// The folder of its cluster, into which the queue alone gets.
+    /// The spool directory of the job's cluster, which only the queue can access.
     pub kept: String,
 }
 
 impl Access {
-    /// Of the cluster with this template, in a queue that keeps files below `root`.
+    /// The access rules for the cluster with this template, in a queue whose spool is `root`.
     pub fn of(root: &str, cluster: u32, template: &JobSpec) -> Self {
         Self {
             user: template.user.clone(),
@@ -29,7 +31,7 @@ impl Access {
         }
     }
 
-    /// Whether the queue keeps this file for the job.
+    /// Whether this path is inside the cluster's spool directory.
     pub fn keeps(&self, path: &str) -> bool {
         let below = path
             .strip_prefix(&self.kept)
@@ -39,38 +41,39 @@ impl Access {
         })
     }
 
-    /// As whom a file is touched.
+    /// The user as whom `path` is accessed.
     pub fn user_for(&self, path: &str) -> Option<&JobUser> {
         self.user.as_ref().filter(|_| !self.keeps(path))
     }
 
-    /// The folder of spooled inputs.
+    /// The directory of spooled inputs.
     pub fn inputs(&self) -> String {
         format!("{}/in", self.kept)
     }
 
-    /// The folder of what a spooled job left.
+    /// The directory of a spooled job's output.
     pub fn outputs(&self, job: JobKey) -> String {
         format!("{}/out/{job}", self.kept)
     }
 
-    /// The event log of a spooled job. Beside the folder: text may be written again when that is gone.
+    /// The event log of a spooled job. It is outside the cluster's directory because text may be
+    /// written again after that is deleted.
     pub fn log(&self, job: JobKey) -> String {
         format!("{}.{job}.log", self.kept)
     }
 
-    /// The folder of a job's checkpoints.
+    /// The directory of a job's checkpoints.
     pub fn checkpoints(&self, job: JobKey) -> String {
         format!("{}/checkpoints/{job}", self.kept)
     }
 
-    /// The folder of one of them; `None`: number 0, the beginning.
+    /// The directory of one checkpoint. `None` for number 0, which means no checkpoint.
     pub fn checkpoint(&self, job: JobKey, number: u32) -> Option<String> {
         (number > 0).then(|| format!("{}/{number}", self.checkpoints(job)))
     }
 }
 
-/// What the folder of a cluster is called.
+/// The name of a cluster's spool directory.
 pub fn folder_name(cluster: u32, template: &JobSpec) -> String {
     template
         .spool
@@ -78,7 +81,7 @@ pub fn folder_name(cluster: u32, template: &JobSpec) -> String {
         .unwrap_or_else(|| cluster.to_string())
 }
 
-/// `path` with `folder` for its root, which no `..` leaves.
+/// Resolves `path` with `folder` as its root. `..` cannot escape the root.
 pub fn below(folder: &str, path: &str) -> String {
     let mut parts = Vec::new();
     for part in path.split('/') {
@@ -92,7 +95,7 @@ pub fn below(folder: &str, path: &str) -> String {
     format!("{folder}/{}{end}", parts.join("/"))
 }
 
-/// The files and folders of the submitting machine that a job reads.
+/// The files and directories on the submitting machine that a job reads.
 pub fn inputs(spec: &mut JobSpec) -> impl Iterator<Item = &mut String> {
     let travels = spec.transfer_executable != Some(false);
     let listed = spec
@@ -107,14 +110,14 @@ pub fn inputs(spec: &mut JobSpec) -> impl Iterator<Item = &mut String> {
         .filter(|path| path.starts_with('/'))
 }
 
-/// Lets a spooled job read from `folder`.
+/// Redirects a spooled job's input paths into `folder`.
 pub(super) fn read_from(spec: &mut JobSpec, folder: &str) {
     spec.set_file_transfer(FileTransfer::Yes);
     inputs(spec).for_each(|path| *path = below(folder, path));
     spec.initial_dir = Some(below(folder, spec.initial_dir()));
 }
 
-/// Lets a spooled job write into `folder`.
+/// Redirects a spooled job's output paths into `folder`.
 pub(super) fn write_to(spec: &mut JobSpec, folder: &str) {
     spec.set_file_transfer(FileTransfer::Yes);
     let remaps = spec
@@ -136,18 +139,18 @@ pub(super) fn write_to(spec: &mut JobSpec, folder: &str) {
 }
 
 impl Core {
-    /// With whose rights the files of an unfinished job are touched.
+    /// The file access rules of an unfinished job.
     pub fn access(&self, key: JobKey) -> Option<Access> {
         let template = &self.clusters.get(&key.cluster)?.template;
         Some(Access::of(&self.settings.kept, key.cluster, template))
     }
 
-    /// The same of a run that goes on.
+    /// The file access rules of the job with this active task.
     pub fn access_of(&self, task: &TaskId) -> Option<Access> {
         self.access(*self.tasks.get(task)?)
     }
 
-    /// The names of the folders of clusters with unfinished jobs.
+    /// The names of the spool directories of clusters with unfinished jobs.
     pub fn folders(&self) -> BTreeSet<String> {
         self.clusters
             .iter()

@@ -1,4 +1,4 @@
-//! A job as a task: its program, its files, its variables.
+//! Builds the task for a job: its program, files and environment.
 
 use std::collections::BTreeMap;
 
@@ -14,21 +14,21 @@ use super::outcome::is_inside;
 use super::sharing::{Direct, is_proxy};
 use super::{chirp, container, plugins, shell, startup};
 
-/// What the executable is called in the sandbox if its own name is taken.
+/// The executable's name in the sandbox if its own name is taken.
 pub(super) const EXECUTABLE: &str = "condor_exec.exe";
-/// What the standard input is called in the sandbox.
+/// The name of the standard input file in the sandbox.
 pub(super) const STDIN: &str = "_condor_stdin";
-/// The ads in the sandbox, as in HTCondor. The job's is written right before the program starts,
-/// so whatever changed in the sandbox since then was changed by the program.
+/// The ad files in the sandbox, as in HTCondor. The job ad is written just before the program
+/// starts, so any later change in the sandbox was made by the program.
 pub(super) const JOB_AD: &str = ".job.ad";
 pub(super) const MACHINE_AD: &str = ".machine.ad";
-/// Begins the names of archives in which folders travel to the sandbox.
+/// The name prefix of the archives that transfer directories to the sandbox.
 pub const ARCHIVE: &str = "_condor_input_";
-/// Begins the address of a file of this machine for an agent on another; the edge writes its own
-/// address in its place.
+/// The URL scheme of a local file that a remote agent must fetch. The I/O layer replaces it with
+/// the queue's own address.
 pub const SPOOL_SCHEME: &str = "spool://";
 
-/// What HTCondor tells the number of cores in (`STARTER_NUM_THREADS_ENV_VARS`).
+/// The variables that HTCondor sets to the number of cores (`STARTER_NUM_THREADS_ENV_VARS`).
 const THREADS: [&str; 12] = [
     "CUBACORES",
     "GOMAXPROCS",
@@ -44,7 +44,7 @@ const THREADS: [&str; 12] = [
     "TF_NUM_THREADS",
 ];
 
-/// Whether a variable tells a job about its own run.
+/// Whether an environment variable describes a job's own run.
 pub(crate) fn is_of_run(name: &str) -> bool {
     THREADS.contains(&name)
         || matches!(name, "TMPDIR" | "TMP" | "TEMP")
@@ -52,7 +52,7 @@ pub(crate) fn is_of_run(name: &str) -> bool {
         || name.starts_with("MESOS_")
 }
 
-/// The last part of a path or address.
+/// The last component of a path or URL.
 pub(super) fn base_name(path: &str) -> &str {
     let path = match path.split_once('?') {
         Some((url, _)) if !path.starts_with('/') && url.contains("://") => url,
@@ -62,22 +62,22 @@ pub(super) fn base_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-/// What a job runs and what must be there first, whatever it runs in.
+/// The program that a job runs and its prerequisites, independent of the container type.
 pub(super) struct Program {
-    /// Empty: the one that its image names.
+    /// The program's path. Empty means the image's default command.
     pub(super) path: String,
     pub(super) arguments: Vec<String>,
     /// The file that its standard input comes from.
     pub(super) stdin: Option<String>,
-    /// Its ad and the machine's, where it gets them.
+    /// The job ad and the machine ad, if the job gets them.
     pub(super) ads: Option<[String; 2]>,
-    /// Where it starts, when that is not its sandbox.
+    /// The working directory, if it is not the sandbox.
     pub(super) folder: Option<String>,
     /// Standard error goes to standard output.
     pub(super) merges_stderr: bool,
 }
 
-/// What a transferred executable is called in the sandbox.
+/// The name of a transferred executable in the sandbox.
 pub(super) fn executable_name(spec: &JobSpec) -> &str {
     let (path, name) = (spec.executable(), base_name(spec.executable()));
     let mut inputs = spec.transfer_input.iter().flat_map(|list| &list.items);
@@ -89,7 +89,8 @@ pub(super) fn executable_name(spec: &JobSpec) -> &str {
     }
 }
 
-/// The task that runs a job on `offer`, whose agent sees this machine's files when it is `near`.
+/// Builds the task that runs a job on `offer`. `near` is whether the agent shares this machine's
+/// files.
 pub(super) fn build(
     id: TaskId,
     spec: &JobSpec,
@@ -100,7 +101,7 @@ pub(super) fn build(
 ) -> Task {
     let copies = !direct.directory;
     let image = spec.container.as_ref();
-    // Under an image the machine's files are out of sight.
+    // The host's files are not visible inside an image.
     let in_place = near && file_transfer(spec) == FileTransfer::IfNeeded && image.is_none();
     let executable = spec.executable.as_deref().unwrap_or_default();
     let mut uris = Vec::new();
@@ -111,7 +112,7 @@ pub(super) fn build(
             format!("{SPOOL_SCHEME}{path}")
         },
         executable,
-        // Files come as they are, as with HTCondor.
+        // Archives are not extracted, as in HTCondor.
         extract: false,
         cache: false,
         output_file: Some(name.to_owned()),
@@ -123,7 +124,7 @@ pub(super) fn build(
         let name = executable_name(spec);
         uris.push(fetch(executable, true, name));
         match image {
-            // An entrypoint may go elsewhere before it starts its arguments.
+            // An entrypoint may change directory before it runs its arguments.
             Some(image) => format!("{}/{name}", container::scratch(image)),
             None => format!("./{name}"),
         }
@@ -194,7 +195,7 @@ pub(super) fn build(
     if copies && spec.plugins.is_some() {
         plugins::wrap(spec, &mut program);
     }
-    // The names of an image are not those of the machine.
+    // An image has its own user names, so numeric ids are used.
     let user = match (&facts.access.user, image) {
         (Some(user), Some(_)) => Some(format!("{}:{}", user.uid, user.gid)),
         (Some(user), None) => Some(user.name.clone()),
@@ -236,7 +237,7 @@ pub(super) fn build(
     }
 }
 
-/// The short link for `TMPDIR`, in a folder of the job's user.
+/// The path of the short symlink for `TMPDIR`, in a directory of the job's user.
 fn short_name(id: &TaskId, facts: &Facts<'_>) -> String {
     let queues = || {
         facts
@@ -253,9 +254,9 @@ fn short_name(id: &TaskId, facts: &Facts<'_>) -> String {
     format!("/var/tmp/allot-{uid}/{id}")
 }
 
-/// What every job finds in its environment.
+/// The environment variables that every job gets.
 fn variables(cpus_milli: u64, image: Option<&JobContainer>) -> BTreeMap<String, String> {
-    // Only the agent knows where the sandbox is, and writes it in the place of this name.
+    // Only the agent knows the sandbox's path, and substitutes it for this variable.
     let scratch = image.and_then(|image| image.target_dir.as_deref());
     let scratch = scratch.unwrap_or("${MESOS_SANDBOX}");
     let threads = cpus_milli.div_ceil(1000).to_string();

@@ -1,4 +1,4 @@
-//! How runs go and end.
+//! The lifecycle of runs: status updates, completion and loss.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,14 +17,14 @@ use super::policies::{Verdict, may_stay};
 use super::record::{Record, StoredEnd};
 use super::{Core, Effect, Ended, TransferProblem, checkpoints, shell};
 
-/// A run that the master knows nothing of for this long, nor of its agent, is lost: longer than an
-/// agent takes to come back to a master that lost its registry.
+/// How long the master may report a run and its agent as unknown before the run is lost. It exceeds
+/// the time that an agent needs to reregister with a master that lost its registry.
 const UNKNOWN_MAX: Duration = Duration::from_secs(120);
 
 impl Core {
     pub(super) fn on_subscribed(&mut self, now: Timestamp, framework: FrameworkId) {
         if self.framework.as_ref() != Some(&framework) {
-            // Tasks of an earlier id are not ours any more; the master has killed them.
+            // The master has killed the tasks of the previous framework id.
             if self.framework.is_some() {
                 self.lose_all(now, "the master assigned the queue a new framework ID");
             }
@@ -39,7 +39,8 @@ impl Core {
         evicted.into_iter().for_each(|key| self.kill_run(key));
     }
 
-    /// The master ended this framework for good: its runs are gone, and so is its id.
+    /// Handles the permanent removal of the framework by the master: all runs are lost and the
+    /// framework id is cleared.
     pub(super) fn on_ended(&mut self, now: Timestamp, reason: &str) {
         self.lose_all(now, reason);
         self.framework = None;
@@ -95,7 +96,7 @@ impl Core {
             );
         }
         if let Some(ending) = &mut running.ending {
-            // A repetition while output is on its way.
+            // A retried update while the output is being transferred.
             if acknowledgement.is_some() {
                 ending.acknowledgement = acknowledgement;
             }
@@ -125,7 +126,7 @@ impl Core {
         };
         match meaning {
             Meaning::Alive => {}
-            // Its agent says so again, so nothing of this is worth a write.
+            // The agent repeats this message, so it is not persisted.
             Meaning::Waits(what) => running.waits_for = Some(what.into()),
             Meaning::Started => self.on_started(now, key),
             Meaning::Exited(exit, remark) => {
@@ -138,7 +139,7 @@ impl Core {
                 };
                 return self.on_exited(now, key, ending, update.sandbox);
             }
-            // Input was to be fetched from an address that an earlier process gave out.
+            // The input URLs were issued by an earlier process of the queue.
             Meaning::Hold {
                 code: codes::TRANSFER_INPUT,
                 ..
@@ -169,7 +170,7 @@ impl Core {
         self.out.then.extend(acknowledgement.map(Effect::Call));
     }
 
-    /// As `retry_request_memory` asks for.
+    /// Requeues a job with more memory, as `retry_request_memory` specifies.
     fn try_with_more_memory(&mut self, now: Timestamp, key: JobKey, reason: &str) {
         let more = self.more_memory(key).unwrap_or_default();
         self.leave_run(key);
@@ -184,15 +185,15 @@ impl Core {
         self.make_idle(now, key, Some(reason.into()));
     }
 
-    /// The master knows neither the run nor its agent. The agent may be about to register with a
-    /// master that lost its registry, so the question is asked again for a while.
+    /// Handles a run that is unknown to the master, along with its agent. The agent may be about to
+    /// register with a master that lost its registry, so reconciliation is retried for a while.
     pub(super) fn on_unknown(&mut self, now: Timestamp, key: JobKey) {
         let Some(State::Running(running)) = self.jobs.get_mut(&key).map(|job| &mut job.state)
         else {
             return;
         };
         let since = *running.unknown_since.get_or_insert(now);
-        // One that has ended waits for its output, not for its agent's task.
+        // A run that has ended waits for its output transfer, not for its task.
         if (running.ending.is_none() || running.transferred) && now.since(since) >= UNKNOWN_MAX {
             self.lose(now, key, "its task and its agent are unknown to the master");
         }
@@ -213,7 +214,8 @@ impl Core {
         let is_evicted = running.eviction.is_some();
         let (host, url) = (running.run.host.clone(), running.run.agent_url.clone());
         let is_parallel = job.size.nodes > 0;
-        // Without an event log nothing of this is worth a write: the launch is recorded.
+        // Without an event log the start is not worth a write, because the launch is already
+        // persisted.
         if is_evicted {
             self.persist_job(key);
         } else if self.has_log(key) {
@@ -280,7 +282,7 @@ impl Core {
         };
         let is_node = self.node(key, task).is_some();
         match outcome {
-            // What `transfer_output_files` names is asked of node 0 alone.
+            // Only node 0 must produce the files in `transfer_output_files`.
             Ok(()) | Err(TransferProblem::Missing(_)) if is_node => {
                 self.on_node_done(now, key, task)
             }
@@ -330,8 +332,8 @@ impl Core {
         }
     }
 
-    /// A run left no file of a name that `transfer_output_files` has. One that failed is dealt
-    /// with as a failure: that it left nothing follows from it.
+    /// Handles a run that did not create a file listed in `transfer_output_files`. A failed run is
+    /// treated as an ordinary failure, which explains the missing file.
     fn on_missing(&mut self, now: Timestamp, key: JobKey, names: &[String]) {
         let names = names.join(", ");
         let (Some(job), Some(cluster)) = (self.jobs.get_mut(&key), self.clusters.get(&key.cluster))
@@ -348,7 +350,8 @@ impl Core {
         let Some(ending) = &mut running.ending else {
             return;
         };
-        // Outputs need not be there yet at a checkpoint; what it is said to consist of must.
+        // Output files may be missing at a checkpoint, but the declared checkpoint files must
+        // exist.
         let is_torn = checkpoints::is_asked(&spec, ending.exit) && spec.checkpoint_files.is_some();
         if is_torn || is_success(&spec, ending.exit) {
             let kind = if is_torn { "checkpoint" } else { "output" };
@@ -378,7 +381,7 @@ impl Core {
         self.out.then.extend(acknowledgement.map(Effect::Call));
     }
 
-    /// Holds a job that has no run any more.
+    /// Holds a job that no longer has a run.
     pub(super) fn hold_ended(
         &mut self,
         now: Timestamp,
@@ -403,7 +406,8 @@ impl Core {
         self.log(now, key, event);
     }
 
-    /// The run has ended and all its output is here: the job is complete, or tries again.
+    /// Handles a run that has ended and whose output is transferred: the job completes or is
+    /// retried.
     pub(super) fn finish(&mut self, now: Timestamp, key: JobKey) {
         if self.waits_for_nodes(now, key) {
             return;
@@ -483,14 +487,14 @@ impl Core {
             .extend(ending.acknowledgement.map(Effect::Call));
     }
 
-    /// The run is gone through no fault of its own: the job goes back to idle.
+    /// Handles a run that was lost through no fault of its own: the job goes back to idle.
     pub(super) fn lose(&mut self, now: Timestamp, key: JobKey, reason: &str) {
         let Some(running) = self.leave_run(key) else {
             return;
         };
         let was_evicted = self.end_eviction(now, key, &running);
         if let Some(ending) = running.ending {
-            // It had ended; its output is out of reach now, and so is its acknowledgement.
+            // The run had ended, but its output and its acknowledgement can no longer be delivered.
             self.out
                 .then
                 .extend(ending.acknowledgement.map(Effect::Call));
@@ -508,7 +512,7 @@ impl Core {
         }
     }
 
-    /// Puts a job at its place among the idle ones.
+    /// Inserts a job into the idle queue.
     pub(super) fn make_idle(&mut self, now: Timestamp, key: JobKey, reason: Option<Arc<str>>) {
         self.ask_anew_for(now, key);
         let Some(submitted) = self.clusters.get(&key.cluster).map(|c| c.submitted) else {
@@ -525,7 +529,7 @@ impl Core {
         self.persist_job(key);
     }
 
-    /// Records the end of a job and forgets it.
+    /// Records the end of a job and removes it from the queue.
     pub(super) fn end(
         &mut self,
         now: Timestamp,
@@ -581,7 +585,7 @@ impl Core {
         }));
     }
 
-    /// Forgets a cluster once all its jobs have ended.
+    /// Removes a cluster once all its jobs have ended.
     pub(super) fn close_if_done(&mut self, now: Timestamp, id: u32) {
         let cluster = self.clusters.get(&id);
         if cluster.is_some_and(|it| it.completed + it.failed + it.removed >= it.total) {
@@ -592,7 +596,8 @@ impl Core {
     }
 }
 
-/// What the master says of a task that has ended when it has given its agent up meanwhile.
+/// Whether the master reports this state for a finished task after it has declared the task's agent
+/// lost.
 pub(super) fn is_out_of_reach(state: TaskState) -> bool {
     matches!(
         state,

@@ -1,7 +1,7 @@
-//! Holds a job that is killed again and again because it runs longer than its agents live.
+//! Holds a job that is killed repeatedly because it runs longer than its agents' lifetime.
 //!
-//! One such run proves nothing, because it may have started late. So the lost runs are added up, each
-//! as a fraction of its agent's life. The sums are soft state.
+//! One such run proves nothing, because it may have started late. The lost runs are therefore
+//! summed, each as a fraction of its agent's lifetime. The sums are soft state.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,11 +13,12 @@ use allotment_types::{AgentId, Timestamp};
 use super::Core;
 use super::job::{JobKey, Run};
 
-/// Two runs that each had almost a whole life.
+/// Corresponds to two runs that each used almost a whole agent lifetime.
 const LIVES_LOST_MAX: f64 = 1.6;
 /// Allows for the difference between the clocks of the queue and the master.
 const CLOCK_SKEW: Duration = Duration::from_secs(5);
-/// An agent may leave the plan before its last updates arrive.
+/// How long an agent is remembered after its lifetime ends, because it may leave the plan before
+/// its last updates arrive.
 const KEPT: Duration = Duration::from_secs(600);
 /// HTCondor's `SystemPolicy`.
 pub(super) const HOLD_CODE: u32 = 26;

@@ -1,5 +1,5 @@
-//! What jobs share beside machines: `concurrency_limits`, such as licences, and how many jobs of a cluster
-//! run at a time (`max_materialize`).
+//! Concurrency limits: `concurrency_limits` for shared resources such as licences, and the number
+//! of a cluster's jobs that run at a time (`max_materialize`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,23 +8,23 @@ use allotment_proto::allot::JobSpec;
 
 use crate::submit::values::whole;
 
-/// What a job takes of one limit while it runs, in thousandths.
+/// The amount of one concurrency limit that a running job consumes, in thousandths.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Share {
     name: Arc<str>,
     much: u64,
-    /// Where the job itself says how much there is.
+    /// The limit's capacity, if the job itself defines it.
     most: Option<u64>,
 }
 
 impl Share {
-    /// As HTCondor writes it.
+    /// Formats the share in HTCondor's style.
     pub(super) fn text(&self) -> String {
         format!("{}:{}/{:?}", self.name, self.much, self.most)
     }
 }
 
-/// What a job of this cluster takes.
+/// The concurrency limits that a job of this cluster consumes.
 pub(super) fn shares(spec: &JobSpec, cluster: u32) -> Vec<Share> {
     let limits = spec.limits.iter().flat_map(|list| &list.items);
     let mut all: Vec<Share> = limits
@@ -35,7 +35,7 @@ pub(super) fn shares(spec: &JobSpec, cluster: u32) -> Vec<Share> {
         })
         .collect();
     all.extend(spec.max_running.map(|most| Share {
-        // No limit of an operator's has a blank in its name.
+        // This cannot collide with an operator's limit, whose name never contains a space.
         name: format!("cluster {cluster}").into(),
         much: 1000,
         most: Some(u64::from(most) * 1000),
@@ -43,10 +43,10 @@ pub(super) fn shares(spec: &JobSpec, cluster: u32) -> Vec<Share> {
     all
 }
 
-/// What is taken now, and how much there is.
+/// The capacity and current usage of each concurrency limit.
 #[derive(Debug, Default)]
 pub(super) struct Limits {
-    /// In thousandths. What is not here is unlimited.
+    /// Capacities in thousandths. A limit without an entry is unlimited.
     most: BTreeMap<String, u64>,
     used: BTreeMap<Arc<str>, u64>,
 }
@@ -59,7 +59,7 @@ impl Limits {
         }
     }
 
-    /// The first of these of which too little is left, and what there is of it.
+    /// The name and capacity of the first limit in `shares` that has too little left.
     pub(super) fn short_of<'a>(&self, shares: &'a [Share]) -> Option<(&'a str, u64)> {
         shares.iter().find_map(|share| {
             let most = share

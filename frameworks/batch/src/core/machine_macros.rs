@@ -1,4 +1,4 @@
-//! `$$(Name)` in a job's texts: what the machine that runs it says of itself.
+//! Expands `$$(Name)` in a job's strings with attributes of the matched machine.
 
 use allotment_classads::{Ad, Expression, Surroundings, Value};
 use allotment_proto::allot::JobSpec;
@@ -13,10 +13,10 @@ pub(super) struct UndefinedMachineMacro {
     name: String,
 }
 
-/// Fills them all in.
+/// Expands all machine macros in a job.
 ///
 /// # Errors
-/// The machine says nothing of that name, and no default was given.
+/// The machine does not define a referenced name, and no default was given.
 pub(super) fn fill(
     spec: &mut JobSpec,
     machine: &Ad,
@@ -59,7 +59,8 @@ fn filled(text: &str, machine: &Ad, job: &Ad) -> Result<String, UndefinedMachine
             _ => (inside, None),
         };
         let expression = said.trim().parse::<Expression>();
-        // A name is the machine's first; an expression stands in the job.
+        // A plain name is looked up in the machine ad first. A bracketed expression is evaluated in
+        // the job ad.
         let (my, target) = if after.starts_with('[') {
             (job, machine)
         } else {

@@ -1,7 +1,7 @@
-//! Offers into launches.
+//! Matches idle jobs to offers and launches them.
 //!
-//! One offer is filled with as many jobs as fit, the first in order first. A job that says how long it
-//! runs starts only where the agent stays that long.
+//! Each offer is filled with as many jobs as fit, in scheduling order. A job that declares its run
+//! time starts only on an agent that remains available for that long.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -27,15 +27,15 @@ use super::{
 };
 use crate::submit::spec;
 
-/// HTCondor's HoldReasonCode for expressions without a value.
+/// HTCondor's `HoldReasonCode` for an expression that evaluates to undefined.
 pub(super) const UNFILLED: u32 = 5;
 
-/// What a run has on its agent.
+/// The resources and position of a run on its agent.
 pub(super) struct Seat<'a> {
     pub(super) size: Size,
-    /// The ports of the agent that lead to it.
+    /// The host ports of its services.
     pub(super) ports: Vec<u16>,
-    /// Of a parallel job: its number, and the hosts of all nodes.
+    /// For a parallel job: the node's index, and the hosts of all nodes.
     pub(super) node: u32,
     pub(super) hosts: &'a [&'a str],
 }
@@ -72,7 +72,7 @@ impl Core {
         }
     }
 
-    /// How much the first job likes each offer, if that makes a difference.
+    /// The first idle job's `Rank` for each offer. Empty if the rank cannot affect the choice.
     fn liked(&self, now: Timestamp, offers: &OfferSet) -> BTreeMap<OfferId, f64> {
         let first = self
             .idle
@@ -120,7 +120,8 @@ impl Core {
         }
     }
 
-    /// The first job of one node that can start here. Requirements cost most, so they are asked last.
+    /// The first single-node job that can start on this offer. Requirements are the most expensive
+    /// check, so they come last.
     pub(super) fn next_for(
         &self,
         now: Timestamp,
@@ -141,7 +142,8 @@ impl Core {
         })
     }
 
-    /// When it is the turn of jobs of this size; `None`: not while a limit or a quota is used up.
+    /// The fair-share rank of jobs of this size. `None` while a concurrency limit or a quota is
+    /// exhausted.
     pub(super) fn turn(&self, now: Timestamp, size: Size) -> Option<Rank> {
         let rank = self
             .autoclusters
@@ -187,13 +189,14 @@ impl Core {
                 && host.is_some_and(|h| h.starts_with("127.") || h == "localhost" || h == "[::1]"))
     }
 
-    /// Whether what jobs share leaves room for one of this size.
+    /// Whether the concurrency limits admit another job of this size.
     pub(super) fn has_room(&self, size: Size) -> bool {
         let shares = self.autoclusters.shares(size.autocluster);
         self.limits.short_of(&shares).is_none()
     }
 
-    /// What an idle job waits for that others take: its name, and how much there is, in thousandths.
+    /// The exhausted concurrency limit that an idle job waits for: its name and its capacity in
+    /// thousandths.
     pub(crate) fn short_of(&self, key: JobKey) -> Option<(String, u64)> {
         let job = self.jobs.get(&key)?;
         let shares = self.autoclusters.shares(job.size.autocluster);
@@ -201,7 +204,7 @@ impl Core {
         Some((name.to_owned(), most))
     }
 
-    /// A run is over that took of what jobs share.
+    /// Releases the concurrency limits and the account usage of a run that has ended.
     pub(super) fn give_back(&mut self, running: &Running) {
         if !running.shares.is_empty() {
             self.limits.give_back(&running.shares);
@@ -210,7 +213,8 @@ impl Core {
         self.uses(running.counts_for, false);
     }
 
-    /// An account begins or ends to use so much; a group that had its quota may go on.
+    /// Records that an account starts or stops using CPUs. A group that was at its quota may then
+    /// start jobs again.
     pub(super) fn uses(&mut self, (account, cpus_milli): (u32, u64), begins: bool) {
         let accounts = &mut self.autoclusters.accounts;
         let kept = accounts.uses(account, cpus_milli, begins, self.now);
@@ -247,15 +251,15 @@ impl Core {
         }
     }
 
-    /// Who uses the queue.
+    /// The fair-share accounts.
     pub fn accounts(&self) -> Vec<AccountView> {
         self.autoclusters.accounts.views(self.now)
     }
 
-    /// The task of a job's next run, or of one of its nodes.
+    /// Builds the task for a job's next run, or for one of its nodes.
     ///
     /// # Errors
-    /// It needs what the machine does not say.
+    /// The job needs an attribute that the machine does not define.
     pub(super) fn prepare(
         &mut self,
         now: Timestamp,
@@ -356,12 +360,12 @@ impl Core {
         self.counts.launched += 1;
     }
 
-    /// Makes task ids of two databases or two lives of one differ.
+    /// Returns a nonce that keeps task ids unique across databases and across restarts.
     fn next_nonce(&mut self) -> u32 {
         u32::try_from(self.nonces.next_u64() >> 32).unwrap_or(0)
     }
 
-    /// A run is over: forgets its task and keeps the run for the record.
+    /// Detaches an ended run from its job: forgets its task and stores it as the job's last run.
     pub(super) fn leave_run(&mut self, key: JobKey) -> Option<Box<Running>> {
         let job = self.jobs.get_mut(&key)?;
         if !matches!(job.state, State::Running(_)) {
@@ -375,7 +379,7 @@ impl Core {
         self.give_back(&running);
         self.leave_nodes(key, &running);
         if !running.nodes.is_empty() && running.ending.is_none() {
-            // It may be another node that failed.
+            // The failure may be in another node, so node 0 may still be running.
             let (task, agent) = (running.run.task.clone(), Some(running.run.agent.clone()));
             self.call(Call::Kill {
                 task,

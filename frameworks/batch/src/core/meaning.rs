@@ -1,4 +1,4 @@
-//! What a status update means for a job.
+//! Interprets task status updates for jobs.
 
 use allotment_framework_sdk::api::{Reason, TaskState};
 use allotment_framework_sdk::{LaunchStep, Update};
@@ -18,27 +18,27 @@ pub(super) mod codes {
     pub(in crate::core) const IMAGE: u32 = 35;
 }
 
-/// What an update means for the current run.
+/// The interpretation of an update for the current run.
 pub(super) enum Meaning {
-    /// It goes on.
+    /// The run continues.
     Alive,
-    /// Its agent is at work for it: this is what it waits for.
+    /// The agent is preparing the run. The text says what it is waiting for.
     Waits(String),
-    /// It runs.
+    /// The run has started.
     Started,
-    /// It ended by itself; and what the agent adds.
+    /// The program exited on its own, with an optional remark from the agent.
     Exited(Exit, Option<String>),
-    /// It will not get better by running again.
+    /// A retry would not help, so the job is held with this code, subcode and reason.
     Hold {
         code: u32,
         subcode: u32,
         reason: String,
     },
-    /// It is gone through no fault of its own.
+    /// The run was lost through no fault of its own.
     Lost(String),
 }
 
-/// Reads an update of the current run of a job, which may run from an image.
+/// Interprets an update for the current run of a job. `image` is the job's image, if any.
 pub(super) fn meaning(
     update: &Update,
     failed_step: Option<LaunchStep>,
@@ -87,7 +87,8 @@ pub(super) fn meaning(
                 subcode: 0,
                 reason: message(),
             },
-            // No limit of its own: the machine was short of memory, and it was the victim.
+            // The job did not exceed its own limit: the machine ran out of memory and the job was
+            // the victim.
             (Some(Reason::ContainerLimitation), _) => Meaning::Lost(message()),
             (Some(Reason::ContainerLaunchFailed), _) => {
                 let text = message();
@@ -116,8 +117,9 @@ pub(super) fn meaning(
                 reason: text,
             }
         }
-        // Not by us: a run that we kill is no longer current. Its agent is drained, or an operator
-        // wanted the task away; who wants the job to stay away holds or removes it.
+        // The queue did not kill it, because a run that the queue kills is no longer current. The
+        // agent was drained or an operator killed the task. To keep the job from rerunning, hold or
+        // remove it.
         TaskState::TaskKilled => {
             Meaning::Lost(format!("its task was killed externally ({})", message()))
         }
@@ -145,7 +147,8 @@ fn guess_from_text(text: &str, image: Option<&str>) -> u32 {
     if text.contains("fetch") {
         return codes::TRANSFER_INPUT;
     }
-    // Its agent may call it by its full name, of which every short one has the end.
+    // The agent may use the image's full name, so match the last component, which every short form
+    // contains.
     let name = image.and_then(|image| image.rsplit('/').next()?.split([':', '@']).next());
     match name {
         Some(name) if text.contains("image") || text.contains(name) => codes::IMAGE,

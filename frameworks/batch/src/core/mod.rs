@@ -6,14 +6,17 @@
 //! - [`event_log`]: HTCondor's event-log text.
 //! - [`view`]: jobs as the API shows them.
 //! - [`accounts`]: who comes first.
-//! - [`job_ad`]: a job in HTCondor's words; `policies`: what submitters let happen to theirs, `limits`:
-//!   what jobs share beside machines, `machine_macros`: what only the machine can fill in.
+//! - [`job_ad`]: a job in HTCondor's words; `policies`: what submitters let happen to theirs,
+//!   `limits`: what jobs share beside machines, `machine_macros`: what only the machine can fill
+//!   in.
 //! - `workload`: the connection to the SDK's scheduler; `autoclusters`: which machines jobs want.
 //! - `submit`, `actions`, `matching`, `life`, `absence`: the handlers, one file per kind of input;
 //!   `launch` makes a task of a job, `container` its container and `ads` its notes, `meaning` reads
 //!   status updates.
-//! - [`sharing`]: initial directory or sandbox; `shell`: the script around a job; `java`: its universe.
-//! - [`factory`]: late materialization; `edits`: changes to submitted jobs; [`chirp`]: by the job itself.
+//! - [`sharing`]: initial directory or sandbox; `shell`: the script around a job; `java`: its
+//!   universe.
+//! - [`factory`]: late materialization; `edits`: changes to submitted jobs; [`chirp`]: by the job
+//!   itself.
 //! - [`eviction`]: runs whose end is waited for; [`usage`]: what running jobs use.
 //! - `demand`: idle jobs as the master is told of them; `teams`: the role of an accounting group.
 //! - `unreachable`: the grace period of runs on unreachable agents.
@@ -21,8 +24,8 @@
 //! - [`framework`]: the queue as the SDK's runtime drives it.
 //! - `jobs`: all unfinished ones; `room`: what is left of an offer.
 //! - `gathering`: offers for a parallel job; `nodes`: how its nodes go and end.
-//! - [`outcome`]: which output is transferred; [`plugins`]: URLs; [`checkpoints`]; [`kept`]: files in the
-//!   queue's own folder, and with whose rights the others are touched.
+//! - [`outcome`]: which output is transferred; [`plugins`]: URLs; [`checkpoints`]; [`kept`]: files
+//!   in the queue's own directory, and with whose rights the others are touched.
 //!
 //! It knows neither clock, socket, file nor database. What it promises:
 //! - a job is recorded complete once, and its event-log text is part of the same durable step;
@@ -101,148 +104,149 @@ pub use launch::{ARCHIVE, SPOOL_SCHEME};
 pub use record::{Durable, Record};
 pub use submit::NODES_MAX;
 
-/// Names a caller that waits for an answer.
+/// Identifies a request that waits for a reply.
 pub type Ticket = u64;
 
-/// One step's outcome.
+/// The records and effects of one step.
 pub type Effects = allotment_types::Effects<Record, Effect>;
 
-/// What the queue needs to know of its surroundings.
+/// The queue's configuration and environment.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// What this machine is called.
+    /// This machine's hostname.
     pub hostname: String,
-    /// Memory of a job that asks for none, in MiB.
+    /// The memory of a job without a memory request, in MiB.
     pub default_memory_mib: u64,
-    /// How many unfinished jobs the queue takes.
+    /// The maximum number of unfinished jobs.
     pub queue_max: u64,
     /// The time zone of event logs.
     pub zone: jiff::tz::TimeZone,
     /// Makes task ids differ from those of an earlier database.
     pub seed: u64,
-    /// The role that offers are taken in.
+    /// The role in which the framework receives offers.
     pub role: Role,
-    /// Who jobs run as under an image, `uid:gid`: the names there are others. `None`: whom the image
-    /// names.
+    /// The `uid:gid` that jobs run as in an image. It is numeric because an image has its own user
+    /// names. `None` means the image's user.
     pub container_user: Option<String>,
-    /// How much there is of what jobs share (`concurrency_limits`), in thousandths, by name in lower
-    /// case.
+    /// The capacity of each concurrency limit (`concurrency_limits`) in thousandths, keyed by
+    /// lowercase name.
     pub limits: BTreeMap<String, u64>,
-    /// The folder of checkpoints and spooled files, absolute.
+    /// The absolute path of the directory for checkpoints and spooled files.
     pub kept: String,
     /// For `userMap`.
     pub maps: allotment_classads::UserMaps,
     /// How long a run on an unreachable agent is kept before its job runs again.
     pub unreachable_grace: Duration,
-    /// Which agents see the queue's files.
+    /// Determines which agents share the queue's file system.
     pub sharing: sharing::Sharing,
 }
 
-/// What happens to the queue.
+/// An input to the queue's state machine.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Input {
-    /// The clock moved; due at [`Core::next_deadline`].
+    /// Time has advanced. Due at [`Core::next_deadline`].
     Tick,
-    /// Somebody is about to submit and wants cluster ids.
+    /// A client reserves cluster ids before it submits.
     Reserve {
-        /// Who.
+        /// The request to reply to.
         ticket: Ticket,
-        /// How many.
+        /// The number of ids.
         count: u32,
     },
-    /// Jobs come in.
+    /// A client submits jobs.
     Submit {
-        /// Who waits for the answer.
+        /// The request to reply to.
         ticket: Ticket,
         /// The jobs.
         request: SubmitJobsRequest,
     },
     /// A user acts on jobs.
     Act {
-        /// Who waits for the answer.
+        /// The request to reply to.
         ticket: Ticket,
-        /// What to do.
+        /// The action.
         action: Action,
-        /// To which jobs.
+        /// The jobs to act on.
         selection: JobSelection,
-        /// In words, when given.
+        /// The user's reason, if given.
         reason: Option<String>,
     },
-    /// An operator changes somebody's share.
+    /// An operator changes a fair-share account.
     SetAccount {
-        /// Who waits for the answer.
+        /// The request to reply to.
         ticket: Ticket,
-        /// What.
+        /// The change.
         request: SetAccountRequest,
     },
-    /// A user changes what jobs ask for.
+    /// A user edits jobs.
     Edit {
-        /// Who waits for the answer.
+        /// The request to reply to.
         ticket: Ticket,
-        /// Which jobs.
+        /// The jobs to edit.
         selection: JobSelection,
         /// The fields that are set.
         changes: Box<JobSpec>,
     },
     /// A running job asks for a change.
     Chirp {
-        /// Who waits for the answer.
+        /// The request to reply to.
         ticket: Ticket,
-        /// Its run.
+        /// The task of the job's current run.
         task: TaskId,
         /// The change.
         chirp: chirp::Chirp,
     },
-    /// Runs were measured.
+    /// Resource usage samples of running jobs.
     Measured(Vec<usage::Sample>),
-    /// Completed jobs are to be left in the queue no longer.
+    /// Removes completed jobs that were left in the queue.
     Dismiss {
-        /// Who waits for the answer.
+        /// The request to reply to.
         ticket: Ticket,
-        /// Each with the sequence number of its end.
+        /// The jobs, each with the sequence number of its history entry.
         jobs: Vec<(JobKey, u64)>,
     },
-    /// The subscription stands.
+    /// The framework has subscribed.
     Subscribed(FrameworkId),
-    /// The connection broke; offers are void.
+    /// The connection to the master was lost. Outstanding offers are invalid.
     Disconnected,
-    /// The master ended the framework for good.
+    /// The master removed the framework permanently.
     FrameworkEnded(String),
-    /// The master's plan; comes before each subscription and each batch of offers.
+    /// The master's plan. It arrives before each subscription and each batch of offers.
     Plan(Plan),
     /// The master rejected a change of roles.
     RolesRefused,
-    /// Resources to use.
+    /// New resource offers.
     Offers(Vec<Offer>),
-    /// An offer is void.
+    /// An offer was rescinded.
     Rescinded(OfferId),
-    /// Agents that are to go away, and the question whether we will have left them by then.
+    /// Inverse offers: the master asks whether the framework will vacate agents before they become
+    /// unavailable.
     InverseOffers(Vec<InverseOffer>),
-    /// The master has given an agent up.
+    /// The master has declared an agent lost.
     AgentLost(AgentId),
     /// The step at which a launch failed. It comes directly before the task's [`Input::Update`].
     FailedStep(TaskId, LaunchStep),
-    /// A task changed.
+    /// A task status update.
     Update(Update),
-    /// The output of a job was transferred, or not.
+    /// The output transfer of a run has finished or failed.
     Transferred {
         /// The run.
         task: TaskId,
-        /// What came of it.
+        /// The result of the transfer.
         outcome: Result<(), TransferProblem>,
     },
 }
 
-/// What a user does to jobs.
+/// A user's action on jobs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    /// End for good.
+    /// Remove the job permanently.
     Remove,
-    /// Stop and keep.
+    /// Stop the job and keep it in the queue.
     Hold,
-    /// Let run again.
+    /// Make a held job runnable again.
     Release,
-    /// End the run, and let it run again.
+    /// End the current run and requeue the job.
     Vacate,
     /// Hold, with this HoldReasonSubCode.
     HoldWith(u32),
@@ -253,64 +257,64 @@ pub enum Action {
 /// Why output was not transferred.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TransferProblem {
-    /// A file here cannot be written.
+    /// A file on the queue's machine cannot be written.
     Write {
-        /// Which.
+        /// The file's path.
         path: String,
-        /// What the system says.
+        /// The system's error message.
         error: String,
         /// The system's error number.
         errno: u32,
-        /// The standard output or error rather than another file.
+        /// Whether the file is the standard output or error.
         standard: bool,
     },
-    /// A file cannot be had from the agent.
+    /// A file cannot be fetched from the agent.
     Fetch {
-        /// Which, in the sandbox.
+        /// The file's path in the sandbox.
         name: String,
-        /// Why.
+        /// The error message.
         error: String,
     },
-    /// All that is there was transferred; these were to come, too, and the run did not leave them.
+    /// The run did not produce these expected files. All existing files were transferred.
     Missing(Vec<String>),
     /// A plugin failed on the agent.
     Plugin {
-        /// Before the program ran.
+        /// Whether it failed on input, before the program ran.
         input: bool,
-        /// The URL, and what the plugin says.
+        /// The URL and the plugin's error message.
         error: String,
     },
-    /// The sandbox is gone for good; why.
+    /// The sandbox is permanently unavailable, for the given reason.
     Gone(String),
 }
 
-/// What the edge is to do.
+/// An action for the I/O layer to perform.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
-    /// Say this to the master.
+    /// Send this call to the master.
     Call(Call),
-    /// The same with extras.
+    /// Send this call to the master, with extras.
     CallWith(Call, Extras),
-    /// Answer whoever waits.
+    /// Reply to a waiting request.
     Reply(Ticket, Answer),
-    /// Transfer the output of a run, then say [`Input::Transferred`].
+    /// Transfer the output of a run, then report [`Input::Transferred`].
     Transfer(Box<Transfer>),
     /// A job left the queue.
     Ended(Ended),
     /// These jobs of a cluster were removed before they were materialized.
     Dropped(u32, std::ops::Range<u32>),
-    /// A run is over; nobody fetches its input any more.
+    /// A run has ended, so its input files need no longer be served.
     RunOver(TaskId),
-    /// Nobody needs this folder of kept files any more.
+    /// Delete this directory of spooled or checkpoint files.
     Discard(String),
 }
 
 /// A job that left the queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ended {
-    /// Which.
+    /// The job's id.
     pub job: JobKey,
-    /// Ended by itself and with success.
+    /// Whether the job exited successfully on its own.
     pub success: bool,
     /// Removed rather than completed.
     pub removed: bool,
@@ -320,7 +324,7 @@ pub struct Ended {
     pub exit_signal: Option<i32>,
 }
 
-/// The answer to a caller.
+/// The reply to a client request.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Answer {
     /// The first of the reserved ids.
@@ -329,22 +333,22 @@ pub enum Answer {
     Submitted(Vec<SubmittedCluster>),
     /// How many jobs changed and how many did not.
     Acted {
-        /// Changed.
+        /// The number of changed jobs.
         changed: u32,
-        /// Were so already or cannot.
+        /// The number of jobs that were already in the target state or cannot change.
         unchanged: u32,
     },
-    /// No.
+    /// The request was rejected.
     Refused(Refusal),
 }
 
-/// Why a caller's request was refused.
+/// The reason why a client request was rejected.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum Refusal {
-    /// The request makes no sense.
+    /// The request is invalid.
     #[error(transparent)]
     Invalid(InvalidQueueRequest),
-    /// The cluster is there already.
+    /// The cluster already exists.
     #[error("cluster {0} was already submitted; see `allot job list {0}`")]
     Exists(u32),
     /// No such job.
@@ -356,35 +360,36 @@ pub enum Refusal {
          fit; wait for some to finish, or raise the batch framework's queue_max"
     )]
     Full {
-        /// Unfinished jobs now.
+        /// The current number of unfinished jobs.
         held: u64,
-        /// The bound.
+        /// The limit.
         max: u64,
-        /// What was to come.
+        /// The number of jobs in the submission.
         asked: u64,
     },
 }
 
-/// What to transfer of one run, and where to.
+/// The files to transfer from one run, and their destinations.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Transfer {
-    /// Whose.
+    /// The job.
     pub job: JobKey,
     /// The run.
     pub task: TaskId,
-    /// Who has its sandbox.
+    /// The agent that holds the sandbox.
     pub agent: AgentId,
     /// Its standard output and error.
     pub files: Vec<TransferFile>,
-    /// What else is transferred; the sandbox must be looked at to know it.
+    /// The other files to transfer. Resolving them requires listing the sandbox.
     pub wanted: Option<outcome::Wanted>,
-    /// The folder of the checkpoint that all this becomes.
+    /// The checkpoint directory that receives the files, if this transfer is a checkpoint.
     pub checkpoint: Option<String>,
-    /// The folder of the checkpoint that the run began with: what that has is output of this run, too.
+    /// The directory of the checkpoint that the run resumed from. Its files also count as output of
+    /// this run.
     pub resumed: Option<String>,
-    /// The sandbox says whether plugins failed.
+    /// Whether the job uses transfer plugins, whose failures are recorded in the sandbox.
     pub has_plugins: bool,
-    /// With whose rights it is written.
+    /// The permissions with which the files are written.
     pub access: kept::Access,
 }
 
@@ -395,26 +400,26 @@ pub struct TransferFile {
     pub name: String,
     /// Its size, when known; an empty one need not be read.
     pub size: Option<u64>,
-    /// Where it goes, absolute.
+    /// The absolute destination path.
     pub to: String,
-    /// Behind what is there: standard error into the file of standard output.
+    /// Whether to append, as when standard error goes to the same file as standard output.
     pub append: bool,
-    /// The standard output or error.
+    /// Whether this is the standard output or error.
     pub standard: bool,
-    /// Its permission bits; `None`: those of new files here.
+    /// The permission bits. `None` means the local default for new files.
     pub mode: Option<u32>,
 }
 
 /// Counts for `/metrics`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Jobs submitted in this run of the process.
+    /// Jobs submitted since the process started.
     pub submitted: u64,
     /// Runs launched.
     pub launched: u64,
     /// Jobs recorded complete.
     pub completed: u64,
-    /// Of these, without success.
+    /// Completed jobs that did not succeed.
     pub failed: u64,
     /// Jobs removed.
     pub removed: u64,
@@ -422,19 +427,20 @@ pub struct Counts {
     pub lost: u64,
 }
 
-/// The queue.
+/// The queue's state machine.
 #[derive(Debug)]
 pub struct Core {
     settings: Settings,
     framework: Option<FrameworkId>,
     scheduler: OfferScheduler,
-    /// The size of each demand entry, and the change of the idle jobs that it reflects.
+    /// The job size of each reported demand entry, and the version of the idle queue that it
+    /// reflects.
     stated: BTreeMap<String, job::Size>,
     stated_as_of: u64,
     eligibility: demand::Eligibility,
     lifetimes: lifetimes::Lifetimes,
     next_cluster: u32,
-    /// Ids that were given out and not used yet.
+    /// Cluster ids that are reserved and not yet used.
     reserved: BTreeSet<u32>,
     next_sequence: u64,
     nonces: Random,
@@ -447,15 +453,14 @@ pub struct Core {
     autoclusters: Autoclusters,
     limits: Limits,
     rounds: Rounds,
-    /// When the present step was taken.
+    /// The time of the current step.
     now: Timestamp,
-    /// When this process took the queue over: addresses of input that were given out before are
-    /// void.
+    /// When this process took over the queue. Input URLs that were issued earlier are invalid.
     began: Timestamp,
-    /// The largest offer of each agent, for what it says of its machine.
+    /// The largest offer of each agent, used as the description of its machine.
     hosts: BTreeMap<AgentId, Offer>,
     gathering: Gathering,
-    /// When the nodes that outlive node 0 are ended.
+    /// When to kill the nodes of a parallel job that outlive node 0.
     lingering: BTreeMap<JobKey, Timestamp>,
     /// `TASK_UNREACHABLE` updates, and when they take effect.
     unreachable: BTreeMap<TaskId, (Timestamp, Update)>,
@@ -466,7 +471,7 @@ pub struct Core {
 }
 
 impl Core {
-    /// The queue as the records left it.
+    /// Rebuilds the queue from its persisted records.
     pub fn recover(settings: Settings, durable: Durable, now: Timestamp) -> Self {
         let mut core = Self {
             nonces: Random::new(settings.seed),
@@ -503,7 +508,7 @@ impl Core {
         core
     }
 
-    /// Takes one input and says what follows.
+    /// Handles one input and returns the resulting records and effects.
     pub fn step(&mut self, now: Timestamp, input: Input) -> Effects {
         self.now = now;
         match input {
@@ -580,7 +585,7 @@ impl Core {
         .min()
     }
 
-    /// The framework's id, once a master gave it.
+    /// The framework's id, once a master has assigned it.
     pub fn framework(&self) -> Option<&FrameworkId> {
         self.framework.as_ref()
     }
@@ -605,17 +610,17 @@ impl Core {
         self.tasks.len()
     }
 
-    /// Which machines a job wants, as an ad with its `Requirements`.
+    /// A job's machine requirements, as an ad with its `Requirements`.
     pub(crate) fn wants(&self, key: JobKey) -> Option<&allotment_classads::Ad> {
         self.autoclusters.get(self.jobs.get(&key)?.size.autocluster)
     }
 
-    /// What a job asks of an agent, but ports.
+    /// The resources that a job requests from an agent, excluding ports.
     pub(crate) fn asks(&self, job: &job::Job) -> allotment_types::Resources {
         self.autoclusters.resources(job.size)
     }
 
-    /// What happened since the process started.
+    /// The counters since the process started.
     pub fn counts(&self) -> Counts {
         self.counts
     }

@@ -1,7 +1,7 @@
-//! The nodes of a parallel job beside node 0, whose run is the job's.
+//! The nodes of a parallel job other than node 0, whose run is the job's own.
 //!
-//! All go together: when one is lost or cannot start, the others are ended. The job ends as node 0 did,
-//! once the output of every node is here.
+//! Nodes fail together: when one is lost or cannot start, the others are killed. The job ends with
+//! the status of node 0 once every node's output is transferred.
 
 use std::time::Duration;
 
@@ -15,7 +15,8 @@ use super::life::is_out_of_reach;
 use super::meaning::{Meaning, codes, meaning};
 use super::{Core, Effect};
 
-/// How long nodes have to end by themselves after node 0: those of one program end within moments.
+/// How long nodes get to exit on their own after node 0. The processes of one program normally exit
+/// within moments of each other.
 const LINGER: Duration = Duration::from_secs(3);
 const KILL_AGAIN: Duration = Duration::from_secs(30);
 
@@ -28,7 +29,7 @@ fn kill(node: &Node) -> Effect {
 }
 
 impl Core {
-    /// The node that a task runs, and its number; `None`: it is the job's own run.
+    /// The node that a task runs, and its index. `None` if the task is the job's own run.
     pub(super) fn node(&mut self, key: JobKey, task: &TaskId) -> Option<(&mut Node, u32)> {
         let nodes = &mut self.jobs.get_mut(&key)?.running_mut()?.nodes;
         nodes
@@ -81,7 +82,7 @@ impl Core {
             _ if is_unknown => self.on_unknown(now, key),
             Meaning::Alive | Meaning::Waits(_) => {}
             Meaning::Started => self.on_node_started(now, key, &update.task),
-            // Its addresses were those of an earlier process.
+            // Its input URLs were issued by an earlier process of the queue.
             Meaning::Hold {
                 code: codes::TRANSFER_INPUT,
                 reason,
@@ -130,7 +131,7 @@ impl Core {
         }
     }
 
-    /// Nothing more comes of a node.
+    /// Marks a node as fully processed.
     pub(super) fn on_node_done(&mut self, now: Timestamp, key: JobKey, task: &TaskId) {
         let Some((node, number)) = self.node(key, task) else {
             return;
@@ -154,7 +155,8 @@ impl Core {
         }
     }
 
-    /// Node 0 is dealt with: whether others are not. They are ended, unless the job waits for all.
+    /// Called once node 0 is fully processed. Returns whether other nodes remain, and schedules
+    /// their kill unless the job waits for all nodes.
     pub(super) fn waits_for_nodes(&mut self, now: Timestamp, key: JobKey) -> bool {
         let (Some(running), Some(cluster)) = (
             self.jobs.get_mut(&key).and_then(Job::running_mut),
@@ -184,7 +186,7 @@ impl Core {
         true
     }
 
-    /// Ends the nodes that outlive node 0; again and again, since a call may get lost.
+    /// Kills the nodes that outlive node 0. The kill is repeated because a call may be lost.
     pub(super) fn end_lingering(&mut self, now: Timestamp) {
         for (key, due) in self.lingering.iter_mut().filter(|(_, due)| **due <= now) {
             *due = now + KILL_AGAIN;
@@ -200,7 +202,7 @@ impl Core {
         }
     }
 
-    /// The job's run is over, and with it those of its nodes.
+    /// Ends the runs of all nodes after the job's own run has ended.
     pub(super) fn leave_nodes(&mut self, key: JobKey, running: &Running) {
         self.lingering.remove(&key);
         for node in &running.nodes {

@@ -1,4 +1,4 @@
-//! What of a run is transferred, and where to.
+//! Determines which output of a run is transferred, and to where.
 
 use std::path::Path;
 
@@ -11,23 +11,24 @@ use super::life::is_success;
 use super::{Core, Transfer, TransferFile, checkpoints, kept, plugins};
 use crate::submit::spec;
 
-/// Files beside the standard ones that are transferred; only the sandbox has their names.
+/// The files to transfer besides standard output and error. Their names are known only from the
+/// sandbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Wanted {
-    /// Where they go, absolute.
+    /// The absolute destination directory.
     pub folder: String,
-    /// Which.
+    /// The files to select.
     pub what: What,
-    /// Those that go elsewhere: their paths in the sandbox, and where to.
+    /// The files with another destination: the path in the sandbox, and the destination.
     pub remaps: Vec<(String, String)>,
-    /// Named files keep the folders that they have in the sandbox.
+    /// Whether named files keep their directory structure from the sandbox.
     pub preserve_paths: bool,
-    /// The job's executable in the sandbox. It comes back only if it is named.
+    /// The job's executable in the sandbox. It is transferred only if it is named explicitly.
     pub executable: Option<String>,
 }
 
 impl Wanted {
-    /// Sends files where the submitter wants them.
+    /// Applies the submitter's remaps to the destinations of `files`.
     pub fn remap(&self, files: &mut [TransferFile]) {
         for file in files.iter_mut().filter(|file| !file.standard) {
             // HTCondor matches the name under which a file arrives.
@@ -56,18 +57,19 @@ impl Wanted {
 /// Which files are transferred.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum What {
-    /// Files at the top that the run made or changed.
+    /// Top-level files that the run created or changed.
     Changed {
         /// The names of its input files.
         inputs: Vec<String>,
     },
-    /// These files and folders, relative to the sandbox; of a folder with a `/` at its end what is
-    /// in it.
+    /// These files and directories, relative to the sandbox. A trailing `/` selects a directory's
+    /// contents.
     Named(Vec<String>),
 }
 
 impl Core {
-    /// What is transferred of the run of a job's node that ended so; `None`: nothing.
+    /// The output transfer for a run of a job's node that ended with `exit`. `None` if there is
+    /// nothing to transfer.
     pub(super) fn transfer_of(
         &self,
         key: JobKey,
@@ -151,7 +153,7 @@ fn remap_standard(spec: &mut JobSpec) {
     }
 }
 
-/// The standard output and error of a run, and what else of it is transferred.
+/// The transfers of a run's standard output and error, and the selection of its other output files.
 fn plan(spec: &JobSpec, sandbox: Option<&SandboxSummary>) -> (Vec<TransferFile>, Option<Wanted>) {
     let mut files = Vec::new();
     let mut standard = |name: &str, to: &Option<String>, size: Option<u64>, append: bool| {
@@ -214,7 +216,7 @@ fn wanted(spec: &JobSpec, sandbox: Option<&SandboxSummary>) -> Option<Wanted> {
     })
 }
 
-/// About how many bytes are transferred: of the standard files and of new ones.
+/// Estimates the bytes to transfer: standard output and error, and new files.
 pub(super) fn bytes(files: &[TransferFile], wanted: Option<&Wanted>, left: &SandboxSummary) -> u64 {
     let standard: u64 = files.iter().filter_map(|file| file.size).sum();
     let inputs = match wanted.map(|wanted| &wanted.what) {
@@ -229,7 +231,7 @@ pub(super) fn bytes(files: &[TransferFile], wanted: Option<&Wanted>, left: &Sand
     standard + new.map(|file| file.size_bytes).sum::<u64>()
 }
 
-/// What the queue itself put into the sandbox.
+/// Whether the queue itself put this file into the sandbox.
 pub(super) fn ours(name: &str) -> bool {
     [EXECUTABLE, STDIN, JOB_AD, MACHINE_AD].contains(&name)
         || output_files::HIDDEN.contains(&name)
@@ -237,10 +239,11 @@ pub(super) fn ours(name: &str) -> bool {
         || name.starts_with(plugins::NOTES)
 }
 
-/// Of the entries at the top of a sandbox those that go into `folder`: new ones, and inputs
-/// that changed since the program started. Folders stay, as in HTCondor.
+/// Selects the top-level sandbox entries to transfer to `folder`: new files, and inputs that
+/// changed since the program started. Directories are skipped, as in HTCondor.
 pub fn changed(entries: &[SandboxEntry], inputs: &[String], folder: &str) -> Vec<TransferFile> {
-    // Written right before the program started, by the same clock as all others.
+    // This marker is written just before the program starts, with the same clock as all other
+    // files.
     let start = [plugins::START, JOB_AD]
         .iter()
         .find_map(|mark| entries.iter().find(|entry| entry.name == *mark));
@@ -252,7 +255,8 @@ pub fn changed(entries: &[SandboxEntry], inputs: &[String], folder: &str) -> Vec
         let regular = !entry.directory && entry.file.is_some();
         let touched = match (start, entry.changed_ns) {
             (Some(start), Some(changed)) => changed >= start,
-            // An agent or a run of an earlier version: its inputs are taken for unchanged.
+            // An agent or run from an earlier version has no timestamps, so its inputs are assumed
+            // to be unchanged.
             _ => !inputs.contains(&entry.name),
         };
         regular && touched && !ours(&entry.name) && !is_stream(&entry.name) && is_plain(&entry.name)
@@ -264,11 +268,11 @@ pub fn changed(entries: &[SandboxEntry], inputs: &[String], folder: &str) -> Vec
 }
 
 impl TransferFile {
-    /// A file of a sandbox, `path` there, on its way into `folder`.
+    /// The transfer of the sandbox file at `path` into `folder`.
     pub fn of(entry: &SandboxEntry, path: String, folder: &str) -> Self {
         Self {
             name: path,
-            // What a link leads to has a size of its own.
+            // The size of a symlink is not that of its target.
             size: entry.file.map(|_| entry.size_bytes),
             to: format!("{folder}/{}", entry.name),
             append: false,
@@ -278,12 +282,12 @@ impl TransferFile {
     }
 }
 
-/// Whether `name` stays within one folder.
+/// Whether `name` is a single path component other than `.` and `..`.
 pub fn is_plain(name: &str) -> bool {
     !name.is_empty() && !name.contains('/') && name != "." && name != ".."
 }
 
-/// Whether `path` names something below a sandbox.
+/// Whether `path` is a relative path inside a sandbox.
 pub fn is_inside(path: &str) -> bool {
     let path = path.strip_suffix('/').unwrap_or(path);
     !path.is_empty() && path.split('/').all(|part| !part.is_empty() && part != "..") && path != "."

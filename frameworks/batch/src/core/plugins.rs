@@ -1,18 +1,19 @@
-//! URLs that a program transfers in the job's sandbox, as the job's user: a shell around the job
-//! (`plugins.sh`) calls it before and after.
+//! File transfer plugins: programs that transfer URLs in the job's sandbox, as the job's user. A
+//! wrapper script (`plugins.sh`) calls them before and after the job.
 
 use allotment_proto::allot::JobSpec;
 use allotment_types::shell;
 
 use super::launch::{Program, base_name};
 
-/// Begins the names of what the shell leaves in the sandbox.
+/// The name prefix of the files that the wrapper script leaves in the sandbox.
 pub(super) const NOTES: &str = "_condor_plugin_";
-/// Written right before the program starts, behind the inputs that plugins fetched.
+/// A marker file that is written just before the program starts, after plugins have fetched the
+/// inputs.
 pub(super) const START: &str = "_condor_plugin_start";
-/// `in URL: why` or `out URL: why`, when a transfer failed.
+/// The file that contains `in URL: why` or `out URL: why` when a transfer failed.
 pub const ERROR: &str = "_condor_plugin_error";
-/// Stands for a plugin where output goes to `http` or `https` without one.
+/// The fallback that uploads output to `http` or `https` URLs when there is no plugin.
 pub const CURL: &str = "curl";
 
 /// The scheme of a URL in lower case; `None`: it is a path.
@@ -68,7 +69,7 @@ fn uploads(spec: &JobSpec) -> String {
     script
 }
 
-/// Puts the transfers around a program.
+/// Wraps a program in a script that runs the plugin transfers.
 pub(super) fn wrap(spec: &JobSpec, program: &mut Program) {
     let mut script = include_str!("plugins.sh").to_owned();
     for url in spec.transfer_input.iter().flat_map(|list| &list.items) {
@@ -81,7 +82,7 @@ pub(super) fn wrap(spec: &JobSpec, program: &mut Program) {
     if uploads.is_empty() {
         script += "exec \"$@\"\n";
     } else {
-        // The program has its grace when both are told to end.
+        // The program still gets its grace period when both it and the shell receive SIGTERM.
         script += "trap 'exit 143' TERM\n\"$@\"\ncode=$?\n";
         if let Some(code) = spec.checkpoint_exit_code {
             script += &format!("[ $code != {code} ] || exit $code\n");

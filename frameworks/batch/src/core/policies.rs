@@ -1,5 +1,5 @@
-//! What submitters let happen to their jobs by themselves: `on_exit_…` when a run has ended,
-//! `periodic_…` every [`EVERY`], and what a job asks that says so anew for each run.
+//! Job policies: `on_exit_…` expressions when a run has ended, `periodic_…` expressions every
+//! [`EVERY`], and resource request expressions that are evaluated again for each run.
 
 use std::collections::BTreeSet;
 
@@ -14,9 +14,9 @@ use super::record::HELD_AT_SUBMISSION;
 use super::{Core, job_ad};
 use crate::submit::values::whole;
 
-/// How often periodic policies are looked at.
+/// The interval at which periodic policies are evaluated.
 const EVERY: Duration = Duration::from_secs(15);
-/// At most so many jobs are looked at in one step: others wait behind it.
+/// The maximum number of jobs evaluated in one step, because other inputs wait for the step.
 const AT_ONCE: usize = 2000;
 
 /// HTCondor's HoldReasonCodes.
@@ -25,17 +25,17 @@ const BY_POLICY: u32 = 3;
 const JOB_TOO_LONG: u32 = 46;
 const RUN_TOO_LONG: u32 = 47;
 
-/// Who is to be looked at next.
+/// The progress of periodic policy evaluation.
 #[derive(Debug, Default)]
 pub(super) struct Rounds {
     /// The clusters with periodic policies.
     clusters: BTreeSet<u32>,
     due: Timestamp,
-    /// Where this round has come to.
+    /// The last job evaluated in the current round.
     after: Option<JobKey>,
 }
 
-/// What becomes of a job whose run has ended.
+/// The policy decision for a job whose run has ended.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Leave,
@@ -66,7 +66,7 @@ fn is_periodic(spec: &JobSpec) -> bool {
     all.into_iter().any(|policy| periodic(&policy.name))
 }
 
-/// A job's policies with the ad that they are about.
+/// Evaluates a job's policies against its ad.
 struct Judge<'a> {
     spec: &'a JobSpec,
     ad: Ad,
@@ -79,7 +79,7 @@ impl Judge<'_> {
         Some(expression.evaluate(&self.ad, None, &self.surroundings))
     }
 
-    /// Whether it says so; one that says nothing of use does not.
+    /// Whether the policy evaluates to true. A missing or non-boolean result counts as false.
     fn holds(&self, name: &str) -> bool {
         self.worth(name).and_then(|value| value.as_bool()) == Some(true)
     }
@@ -88,7 +88,8 @@ impl Judge<'_> {
         u32::try_from(self.worth(name)?.as_i64()?).ok()
     }
 
-    /// Why `name` holds the job: in the submitter's words, or by the expression.
+    /// The hold caused by policy `name`, with the submitter's reason or else a text that quotes the
+    /// expression.
     fn held_by(&self, name: &str) -> Verdict {
         let reason = match self.worth(&format!("{name}Reason")) {
             Some(Value::Text(text)) if !text.is_empty() => text.to_string(),
@@ -103,13 +104,13 @@ impl Judge<'_> {
     }
 }
 
-/// Whether the submitter wants to find a job in the queue after its end.
+/// Whether the job may be left in the queue after it completes.
 pub(super) fn may_stay(spec: &JobSpec) -> bool {
     spec.spool.is_some() || said(spec, "LeaveJobInQueue").is_some()
 }
 
 impl Core {
-    /// What expressions know of the world.
+    /// The environment in which expressions are evaluated.
     pub(crate) fn surroundings(&self, now: Timestamp) -> Surroundings {
         Surroundings {
             now: i64::try_from(now.as_millis() / 1000).unwrap_or(i64::MAX),
@@ -130,8 +131,8 @@ impl Core {
         })
     }
 
-    /// What becomes of a job whose run has ended so. HTCondor: `OnExitRemove = NumJobCompletions >
-    /// JobMaxRetries || ExitCode is ... || what the submitter says`.
+    /// Decides what happens to a job whose run ended with `exit`. HTCondor: `OnExitRemove =
+    /// NumJobCompletions > JobMaxRetries || ExitCode is ... || the submitter's expression`.
     pub(super) fn on_exit(
         &self,
         now: Timestamp,
@@ -155,7 +156,7 @@ impl Core {
         let Some(mut judge) = self.judge(now, key, spec) else {
             return by_retries;
         };
-        // Its run is over, and it has not left the queue.
+        // The run has ended, but the job has not left the queue yet.
         let running = Expression::Literal(Value::Int(job_ad::status("running")));
         judge.ad.insert("JobStatus", running);
         if judge.holds("OnExitHold") {
@@ -170,7 +171,8 @@ impl Core {
         }
     }
 
-    /// How much memory a job gets that needed more than it asked for, as `retry_request_memory` says.
+    /// The memory for the retry of a job that exceeded its request, according to
+    /// `retry_request_memory`.
     pub(super) fn more_memory(&self, key: JobKey) -> Option<u64> {
         let (job, cluster) = (self.jobs.get(&key)?, self.clusters.get(&key.cluster)?);
         let spec = job.spec(key, cluster);
@@ -183,7 +185,7 @@ impl Core {
         Some(wanted.min(most)).filter(|more| *more > had)
     }
 
-    /// Gives a job what its expressions ask for now that it ran.
+    /// Evaluates the resource request expressions of a job again after it has run.
     pub(super) fn ask_anew_for(&mut self, now: Timestamp, key: JobKey) {
         let Some(cluster) = self.clusters.get(&key.cluster) else {
             return;
@@ -213,7 +215,7 @@ impl Core {
         self.set_edits(key, edits);
     }
 
-    /// Replaces what was changed of a job that does not wait in line.
+    /// Replaces the edits of a job that is not in the idle queue.
     pub(super) fn set_edits(&mut self, key: JobKey, edits: JobSpec) {
         let default = self.settings.default_memory_mib;
         let (Some(cluster), Some(job)) = (self.clusters.get(&key.cluster), self.jobs.get_mut(&key))
@@ -226,7 +228,7 @@ impl Core {
         job.edits = Some(Box::new(edits));
     }
 
-    /// Notes that a cluster's jobs have to be looked at, if any of `specs` has a periodic policy.
+    /// Registers a cluster for periodic evaluation if any of `specs` has a periodic policy.
     pub(super) fn look_after<'a>(&mut self, id: u32, specs: impl IntoIterator<Item = &'a JobSpec>) {
         if specs.into_iter().any(is_periodic) {
             self.rounds.clusters.insert(id);
@@ -238,12 +240,12 @@ impl Core {
         self.rounds.clusters.contains(&id)
     }
 
-    /// When jobs are to be looked at next.
+    /// When periodic policies are evaluated next.
     pub(super) fn next_round(&self) -> Option<Timestamp> {
         (!self.rounds.clusters.is_empty()).then_some(self.rounds.due)
     }
 
-    /// Looks at jobs whose submitters asked for it.
+    /// Evaluates the periodic policies of the next batch of jobs, if a round is due.
     pub(super) fn go_round(&mut self, now: Timestamp) {
         if self.next_round().is_none_or(|due| due > now) {
             return;
@@ -301,7 +303,7 @@ impl Core {
             return;
         }
         if let Some(code) = held {
-            // Whoever held a job himself will release it himself.
+            // A job that a user held is released only by a user.
             if ![BY_USER, HELD_AT_SUBMISSION].contains(&code) && judge.holds("PeriodicRelease") {
                 self.release(now, key, &is_true(&spec, "PeriodicRelease"));
             }

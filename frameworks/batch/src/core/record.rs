@@ -1,7 +1,7 @@
-//! What must be durable, as compact messages, and the queue rebuilt from it.
+//! The queue's persisted records, as compact messages, and recovery from them.
 //!
-//! A job that is as it was submitted has no record of its own: ten thousand of them cost what
-//! their cluster costs.
+//! A job that is unchanged since submission has no record of its own, so ten thousand such jobs
+//! cost only their cluster's record.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,29 +25,30 @@ pub(super) const HELD_AT_SUBMISSION: u32 = 15;
 pub enum Record {
     /// The id of the next cluster.
     NextCluster(u32),
-    /// The framework's id; `None`: the master has ended it.
+    /// The framework's id. `None` if the master has removed the framework.
     Framework(Option<FrameworkId>),
     /// A new cluster.
     Cluster(u32, Box<StoredCluster>),
-    /// How far a cluster's jobs are materialized. It goes when the cluster ends.
+    /// How far a cluster's jobs are materialized. Deleted when the cluster ends.
     Factory(u32, Box<StoredFactory>),
     /// The state of an unfinished job.
     Job(JobKey, Box<StoredJob>),
-    /// The job has ended: its state goes, its end comes into the history.
+    /// The job has ended: its state is deleted and an entry is added to the history.
     Ended(JobKey, Box<StoredEnd>),
-    /// A completed job is left in the queue no longer; with the sequence number of its end.
+    /// A completed job is no longer left in the queue. Holds the sequence number of its history
+    /// entry.
     Dismissed(JobKey, u64),
     /// No job of the cluster is left.
     ClusterEnded(u32),
-    /// Who used how much.
+    /// The fair-share state of an account.
     Account(String, Box<StoredAccount>),
     /// Event-log text, to be appended to `path` exactly once.
     Log {
-        /// Absolute.
+        /// The absolute path of the log.
         path: String,
-        /// Whole events.
+        /// Complete events.
         text: String,
-        /// With whose rights; `None`: the queue's.
+        /// The user as whom the log is written. `None` means the queue's own user.
         user: Option<JobUser>,
     },
 }
@@ -55,22 +56,22 @@ pub enum Record {
 /// A cluster as it was submitted.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct StoredCluster {
-    /// Who submitted it.
+    /// The user who submitted it.
     #[prost(string, tag = "1")]
     pub owner: String,
-    /// For people.
+    /// The display name.
     #[prost(string, tag = "2")]
     pub batch_name: String,
     /// Nanoseconds since the epoch.
     #[prost(fixed64, tag = "3")]
     pub submitted: u64,
-    /// What its jobs share.
+    /// The description that its jobs share.
     #[prost(message, optional, tag = "4")]
     pub template: Option<JobSpec>,
-    /// What they do not.
+    /// The per-job changes to the template.
     #[prost(message, repeated, tag = "5")]
     pub runs: Vec<StoredChanges>,
-    /// How many jobs.
+    /// The number of jobs.
     #[prost(uint32, tag = "6")]
     pub total: u32,
     /// These replace `runs` for their jobs.
@@ -78,13 +79,13 @@ pub struct StoredCluster {
     pub tables: Vec<JobTable>,
 }
 
-/// What the jobs from `first` on change to the template.
+/// The changes to the template for the jobs from `first` on.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct StoredChanges {
     /// The first job.
     #[prost(uint32, tag = "1")]
     pub first: u32,
-    /// Absent: nothing.
+    /// `None` means no changes.
     #[prost(message, optional, tag = "2")]
     pub changes: Option<JobSpec>,
 }
@@ -98,37 +99,37 @@ pub struct StoredJob {
     /// Nanoseconds since the epoch.
     #[prost(fixed64, tag = "2")]
     pub since: u64,
-    /// Launches.
+    /// The number of launches.
     #[prost(uint32, tag = "3")]
     pub starts: u32,
-    /// Runs that ended by themselves.
+    /// The number of runs that exited on their own.
     #[prost(uint32, tag = "4")]
     pub completions: u32,
-    /// Why it is held.
+    /// HTCondor's `HoldReasonCode`.
     #[prost(uint32, tag = "5")]
     pub hold_code: u32,
-    /// Why it is held.
+    /// HTCondor's `HoldReasonSubCode`.
     #[prost(uint32, tag = "6")]
     pub hold_subcode: u32,
-    /// In words.
+    /// Why the job is held or runs again.
     #[prost(string, optional, tag = "7")]
     pub reason: Option<String>,
     /// How the latest finished run ended.
     #[prost(message, optional, tag = "8")]
     pub exit: Option<StoredExit>,
-    /// The run now, or the latest.
+    /// The current run, or else the latest.
     #[prost(message, optional, tag = "9")]
     pub run: Option<StoredRun>,
-    /// What a user changed of its description.
+    /// The user's changes to its description.
     #[prost(message, optional, tag = "10")]
     pub edits: Option<JobSpec>,
     /// How many checkpoints it made.
     #[prost(uint32, tag = "11")]
     pub checkpoints: u32,
-    /// The runs of its nodes from 1 on.
+    /// The runs of nodes 1 and above.
     #[prost(message, repeated, tag = "12")]
     pub nodes: Vec<StoredRun>,
-    /// Node 0 has ended, and the others are to.
+    /// Node 0 has ended, and the other nodes are being stopped.
     #[prost(bool, tag = "13")]
     pub closing: bool,
     /// How often it was held.
@@ -148,10 +149,10 @@ pub struct StoredExit {
     /// Signal.
     #[prost(sint32, optional, tag = "2")]
     pub signal: Option<i32>,
-    /// CPU time.
+    /// User CPU time.
     #[prost(uint64, tag = "3")]
     pub user_cpu_ns: u64,
-    /// CPU time.
+    /// System CPU time.
     #[prost(uint64, tag = "4")]
     pub system_cpu_ns: u64,
     /// Peak memory.
@@ -171,7 +172,7 @@ pub struct StoredRun {
     /// The agent's host.
     #[prost(string, tag = "3")]
     pub host: String,
-    /// Where it serves.
+    /// The agent's URL.
     #[prost(string, tag = "4")]
     pub agent_url: String,
     /// Nanoseconds since the epoch.
@@ -180,13 +181,13 @@ pub struct StoredRun {
     /// When it was seen running.
     #[prost(fixed64, optional, tag = "6")]
     pub started: Option<u64>,
-    /// The agent's ports that lead to its services.
+    /// The host ports of its services.
     #[prost(uint32, repeated, tag = "7")]
     pub ports: Vec<u32>,
-    /// Of a node: nothing more comes of it.
+    /// For a node of a parallel job: whether it is fully processed.
     #[prost(bool, tag = "8")]
     pub done: bool,
-    /// Where its standard output and error go, when that depends on the machine.
+    /// The destinations of its standard output and error, if they depend on the machine.
     #[prost(string, repeated, tag = "9")]
     pub outputs: Vec<String>,
     /// Which of the submitter's files it uses without a transfer.
@@ -194,28 +195,28 @@ pub struct StoredRun {
     pub direct: Option<Direct>,
 }
 
-/// A job's end.
+/// The history entry of a finished job.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct StoredEnd {
-    /// Grows with every end.
+    /// Increases with each finished job.
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
     /// Removed rather than completed.
     #[prost(bool, tag = "2")]
     pub removed: bool,
-    /// With success.
+    /// Whether the job succeeded.
     #[prost(bool, tag = "3")]
     pub success: bool,
     /// Nanoseconds since the epoch.
     #[prost(fixed64, tag = "4")]
     pub at: u64,
-    /// Launches.
+    /// The number of launches.
     #[prost(uint32, tag = "5")]
     pub starts: u32,
-    /// Runs that ended by themselves.
+    /// The number of runs that exited on their own.
     #[prost(uint32, tag = "6")]
     pub completions: u32,
-    /// In words.
+    /// The removal reason, or a remark on how the job ended.
     #[prost(string, optional, tag = "7")]
     pub reason: Option<String>,
     /// How its last run ended.
@@ -224,32 +225,32 @@ pub struct StoredEnd {
     /// Its last run.
     #[prost(message, optional, tag = "9")]
     pub run: Option<StoredRun>,
-    /// What a user changed of its description.
+    /// The user's changes to its description.
     #[prost(message, optional, tag = "10")]
     pub edits: Option<JobSpec>,
-    /// It is left in the queue while its `LeaveJobInQueue` holds.
+    /// The job stays in the queue while its `LeaveJobInQueue` is true.
     #[prost(bool, tag = "11")]
     pub left: bool,
 }
 
-/// All that was durable when the process started.
+/// The persisted state that is loaded when the process starts.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Durable {
     /// The framework's id.
     pub framework: Option<FrameworkId>,
     /// The id of the next cluster.
     pub next_cluster: u32,
-    /// The sequence number of the next end.
+    /// The sequence number of the next history entry.
     pub next_sequence: u64,
-    /// Who used how much.
+    /// The fair-share accounts.
     pub accounts: BTreeMap<String, StoredAccount>,
     /// Clusters with unfinished jobs.
     pub clusters: Vec<(u32, StoredCluster)>,
     /// Those of them that materialize jobs on demand.
     pub factories: BTreeMap<u32, StoredFactory>,
-    /// Their unfinished jobs that are not as submitted.
+    /// Their unfinished jobs that have changed since submission.
     pub jobs: BTreeMap<JobKey, StoredJob>,
-    /// Their jobs that have ended: removed, success.
+    /// Their finished jobs, each with the flags `(removed, success)`.
     pub ended: BTreeMap<JobKey, (bool, bool)>,
 }
 
@@ -375,7 +376,7 @@ impl StoredCluster {
 }
 
 impl Core {
-    /// Puts the records back into memory. Runs whose agent or task is unreadable are lost.
+    /// Loads the records into memory. Runs with an unparsable agent or task id are lost.
     pub(super) fn restore(&mut self, durable: Durable) {
         let Durable {
             accounts,
@@ -398,8 +399,7 @@ impl Core {
         }
     }
 
-    /// Adds a cluster and its first `existing` jobs, with what became of them since they were
-    /// submitted.
+    /// Adds a cluster and its first `existing` jobs, applying their changes since submission.
     pub(super) fn admit(
         &mut self,
         id: u32,
@@ -451,7 +451,7 @@ impl Core {
         job
     }
 
-    /// Works out anew what a job asks, after edits.
+    /// Recomputes a job's size and priority after edits.
     pub(super) fn size_up(&mut self, (id, cluster): (u32, &Cluster), proc: u32, job: &mut Job) {
         if let Some(edits) = job.edits.as_deref() {
             let default = self.settings.default_memory_mib;
@@ -461,7 +461,7 @@ impl Core {
         }
     }
 
-    /// Puts a job into its line, or counts what its run takes.
+    /// Inserts an idle job into the idle queue, or charges a running job to its limits and account.
     pub(super) fn enter(&mut self, key: JobKey, job: &mut Job, submitted: Timestamp) {
         match &mut job.state {
             State::Idle => {

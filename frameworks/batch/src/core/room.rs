@@ -1,4 +1,4 @@
-//! What is left of an offer while it is filled.
+//! The remaining resources of an offer while it is being filled.
 
 use allotment_framework_sdk::Offer;
 use allotment_types::{Name, Random, Ranges, Resources, Timestamp};
@@ -16,9 +16,9 @@ pub(super) struct Room {
     gpus: u64,
     n_ports: u64,
     ports: Ranges,
-    /// Right in all but the above.
+    /// The offer's resources. Only those not listed above are kept up to date.
     others: Resources,
-    /// For how many seconds the agent is there.
+    /// How many seconds the agent remains available.
     stays: u64,
 }
 
@@ -42,7 +42,8 @@ impl Room {
         }
     }
 
-    /// A job that does not say how long it runs goes anywhere.
+    /// Whether a job of this size fits. A job that declares no run time is not limited by the
+    /// agent's availability.
     pub(super) fn fits(&self, size: Size, all: &Autoclusters) -> bool {
         (size.cpus_milli <= self.cpus_milli
             || (size.revocable && size.nodes == 0 && size.cpus_milli <= self.revocable_milli))
@@ -56,7 +57,7 @@ impl Room {
                 .is_none_or(|others| self.others.contains(others))
     }
 
-    /// Takes out what fits; returns whether the cores are revocable ones.
+    /// Subtracts a size that fits. Returns whether it uses revocable cores.
     pub(super) fn take(&mut self, size: Size, all: &Autoclusters) -> bool {
         let is_revocable = size.cpus_milli > self.cpus_milli;
         if is_revocable {
@@ -74,7 +75,7 @@ impl Room {
         is_revocable
     }
 
-    /// Chooses the ports of what was taken.
+    /// Chooses the ports for a size that was subtracted.
     pub(super) fn ports(&mut self, size: Size, random: &mut Random) -> Vec<u16> {
         container::take_ports(&mut self.ports, size.ports, random)
     }

@@ -13,7 +13,7 @@ use super::launch::base_name;
 /// The agent attribute that names its shared file system.
 pub const FILE_SYSTEM_DOMAIN: &str = "FileSystemDomain";
 
-/// What the queue knows about shared file systems.
+/// The configuration of shared file systems.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Sharing {
     /// Agents with this `FileSystemDomain` see the queue's files.
@@ -52,7 +52,7 @@ pub(super) fn is_proxy(spec: &JobSpec, input: &str) -> bool {
     })
 }
 
-/// Whether a job says anything that has an effect only when files are transferred.
+/// Whether a job has settings that only take effect with file transfer.
 fn expects_transfer(spec: &JobSpec) -> bool {
     let mut inputs = spec.transfer_input.iter().flat_map(|list| &list.items);
     inputs.any(|input| !is_proxy(spec, input))
@@ -106,7 +106,7 @@ impl Sharing {
         let directory = match mode {
             FileTransfer::No => true,
             FileTransfer::Yes => false,
-            // Earlier clients leave the mode out, and their jobs count on a sandbox.
+            // Older clients omit the mode, and their jobs expect a sandbox.
             FileTransfer::IfNeeded if spec.file_transfer.is_none() => false,
             FileTransfer::IfNeeded => {
                 is_plain && is_shared && (in_domain.is_some() || !expects_transfer(spec))

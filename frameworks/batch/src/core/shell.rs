@@ -1,8 +1,9 @@
-//! The shell around a job without an image: it writes the ads, changes directory and redirects.
-//! It is the fallback for runs that cannot use [`super::startup`], and both must behave alike.
+//! The wrapper script for a job without an image: it writes the ads, changes directory and
+//! redirects streams.
 //!
-//! If it cannot start the job, it leaves a file in the sandbox whose name says why. The agent lists
-//! the sandbox in its last update, so the queue learns the cause without another request.
+//! It is the fallback for runs that cannot use [`super::startup`], and both must behave alike. If
+//! it cannot start the job, it leaves a file in the sandbox whose name gives the cause. The agent
+//! lists the sandbox in its last update, so the queue learns the cause without another request.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +12,14 @@ use allotment_proto::allot::{JobSpec, SandboxSummary};
 
 use super::launch::{ARCHIVE, JOB_AD, MACHINE_AD, Program};
 
-/// Followed by the step that failed and an errno.
+/// The name prefix of the failure marker file, followed by the step that failed and an errno.
 pub(super) const FAILED: &str = "_condor_failed_";
 
-/// Makes `TMPDIR` a short link to the sandbox, whose own path is longer than the 107 bytes that the name of a
-/// Unix socket may have: Python's `multiprocessing` fails there. Where the link cannot be made safely, the
-/// path stays. One run in 256 removes the links of sandboxes that are gone.
+/// Makes `TMPDIR` a short symlink to the sandbox.
+///
+/// The sandbox's own path exceeds the 107-byte limit of Unix socket names, which breaks Python's
+/// `multiprocessing`. If the link cannot be created safely, `TMPDIR` is unchanged. One run in 256
+/// removes the links of deleted sandboxes.
 const SHORTEN: &str = "{ _condor_links=${_CONDOR_LINK%/*}; \
     [ -d $_condor_links ] || /bin/mkdir -m 700 $_condor_links; \
     if [ -O $_condor_links ] && [ ! -L $_condor_links ]; then \
@@ -44,13 +47,13 @@ fn is_system_tool(path: &str) -> bool {
 
 /// Whether the job gets a short link as its `TMPDIR`.
 pub(super) fn shortens_tmpdir(program: &Program, env: &BTreeMap<String, String>) -> bool {
-    // Not worth it for a tool of the system that is given nothing to run.
+    // Skipped for a system tool without arguments or input.
     let is_bare =
         program.arguments.is_empty() && program.stdin.is_none() && is_system_tool(&program.path);
     program.ads.is_some() && !is_bare && env.get("TMPDIR") == env.get("_CONDOR_SCRATCH_DIR")
 }
 
-/// What the shell does besides what the [`Program`] says.
+/// The wrapper script's settings in addition to the [`Program`].
 pub(super) struct Setup<'a> {
     pub(super) has_inputs: bool,
     /// The short link for `TMPDIR`.
@@ -61,7 +64,7 @@ pub(super) struct Setup<'a> {
     pub(super) appends: bool,
 }
 
-/// The command of a job without an image. Paths travel in `env`, never in the script.
+/// The command of a job without an image. Paths are passed in `env`, never in the script.
 pub(super) fn command(
     program: Program,
     setup: &Setup<'_>,
@@ -124,7 +127,8 @@ pub(super) fn command(
         false => "command -v \"$0\" > /dev/null || fail program \"$0\"; ".to_owned(),
     };
     let checks = checks.as_str();
-    // The job's user may be unable to reach the sandbox by its path, so it is left last.
+    // The job's user may be unable to reach the sandbox by its path, so the script leaves the
+    // sandbox last.
     let steps = match (is_in_place, path.starts_with('/'), path.contains('/')) {
         (true, true, _) => [checks, ENTER, ""],
         (true, false, true) => [ENTER, checks, ""],

@@ -13,8 +13,8 @@ use allotment_proto::mesos::container_info::Type;
 use super::launch::{ARCHIVE, JOB_AD, MACHINE_AD, Program};
 use super::shell::{FAILED, Setup, shortens_tmpdir};
 
-/// How long the agent holds TASK_RUNNING back. A job that is done by then costs one update instead
-/// of two, and its slot does not wait for the first one's acknowledgement.
+/// How long the agent delays `TASK_RUNNING`. A job that finishes by then costs one update instead
+/// of two, and its slot does not wait for the first update's acknowledgement.
 const RUNNING_DELAY_MS: u32 = 25;
 
 /// Whether the agent of `offer` can start `program` exactly as the shell would.
@@ -26,7 +26,8 @@ pub(super) fn is_possible(offer: &Offer, program: &Program) -> bool {
     is_offered && program.folder.iter().all(|path| is_plain(path.as_ref()))
 }
 
-/// The command of a job without an image. `is_awaited`: others must learn of its start at once.
+/// The command of a job without an image. If `is_awaited` is set, its start must be reported
+/// immediately.
 pub(super) fn command(
     program: Program,
     setup: &Setup<'_>,

@@ -1,4 +1,4 @@
-//! Jobs come in: checked, numbered, durable, answered.
+//! Job submission: validates, numbers and persists jobs, then replies.
 
 use std::collections::BTreeMap;
 
@@ -20,9 +20,10 @@ use crate::submit::spec;
 use crate::submit::values::whole;
 use crate::table::{self, MARKS_MAX, Table};
 
-/// The most clusters of one request.
+/// The maximum number of clusters in one request.
 const CLUSTERS_MAX: u32 = 1000;
-/// The most nodes of a parallel job: each is told the hosts of all.
+/// The maximum number of nodes of a parallel job. It is bounded because each node receives the
+/// hosts of all.
 pub const NODES_MAX: u32 = 512;
 
 impl Core {
@@ -41,7 +42,8 @@ impl Core {
         };
         self.next_cluster = next;
         self.reserved.extend(first..next);
-        // Reservations that were never used must not pile up; their submitters try again.
+        // Unused reservations must not accumulate. A submitter whose reservation is dropped
+        // retries.
         while self.reserved.len() > 10 * CLUSTERS_MAX as usize {
             self.reserved.pop_first();
         }
@@ -170,7 +172,7 @@ impl Core {
     }
 }
 
-/// Checks what the command line has checked already, because anybody can send a request.
+/// Repeats the CLI's validation, because any client can send a request.
 fn check_cluster(cluster: &ClusterSubmission) -> Result<(), JobSpecError> {
     const NAME_MAX: usize = 1000;
     if cluster.owner.len() > NAME_MAX || cluster.batch_name.len() > NAME_MAX {
@@ -212,11 +214,12 @@ fn check_cluster(cluster: &ClusterSubmission) -> Result<(), JobSpecError> {
     })
 }
 
-/// What no Linux program can be started with would be carried to an agent in vain.
+/// Rejects arguments and environments that exceed Linux's limits, because no agent could start the
+/// program.
 pub(super) fn check_length(changes: &JobSpec, template: &JobSpec) -> Result<(), JobSpecError> {
-    /// `MAX_ARG_STRLEN`, with the NUL at the end.
+    /// `MAX_ARG_STRLEN`, which includes the terminating NUL.
     const ONE_MAX: usize = 128 * 1024 - 1;
-    /// Three quarters of `_STK_LIM`: the most that any limit of the stack allows.
+    /// Three quarters of `_STK_LIM`: the maximum under any stack size limit.
     const ALL_MAX: usize = 6 * 1024 * 1024;
     let arguments = changes.arguments.as_ref().or(template.arguments.as_ref());
     let variables = changes

@@ -43,7 +43,7 @@ impl Core {
         })
     }
 
-    /// The role in which such jobs run.
+    /// The role in which jobs of this size run.
     pub(super) fn role_of(&self, size: Size) -> Role {
         self.team_of(self.autoclusters.accounts.name(size.account))
             .unwrap_or_else(|| self.settings.role.clone())

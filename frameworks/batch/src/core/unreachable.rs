@@ -32,7 +32,7 @@ impl Core {
         }
     }
 
-    /// Gives up the runs whose grace period has ended.
+    /// Treats the runs whose grace period has ended as lost.
     pub(super) fn expire_unreachable(&mut self, now: Timestamp) {
         let (expired, waiting) = std::mem::take(&mut self.unreachable)
             .into_iter()

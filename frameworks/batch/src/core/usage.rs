@@ -1,4 +1,4 @@
-//! What running jobs use, for `MemoryUsage` and the CPU times in their ads.
+//! Resource usage of running jobs, for `MemoryUsage` and the CPU times in their ads.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,18 +11,20 @@ use super::job::{Exit, Job};
 
 /// Shorter runs are not measured. Their usage comes with their exit.
 const FIRST_AFTER: Duration = Duration::from_secs(5);
-/// The longest interval for jobs with periodic policies, and for others. It starts at the run's age
-/// and so doubles, because most programs allocate their memory soon after they start.
+/// The maximum sampling intervals for jobs with and without periodic policies.
+///
+/// The interval starts at the run's age and therefore doubles, because most programs allocate their
+/// memory soon after they start.
 const INTERVALS: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(300));
 
-/// What a run has used so far.
+/// A run's resource usage so far.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sample {
     /// The run.
     pub task: TaskId,
     /// User and system time.
     pub cpu: Duration,
-    /// The most memory that its agent has seen.
+    /// The peak memory that its agent has observed.
     pub memory_bytes: u64,
 }
 

@@ -32,7 +32,7 @@ impl From<&JobId> for JobKey {
     }
 }
 
-/// The word for a state.
+/// The API name of a job's state.
 fn word(job: &Job) -> &'static str {
     match job.state {
         _ if job.hold().is_some() => "held",
@@ -41,7 +41,7 @@ fn word(job: &Job) -> &'static str {
     }
 }
 
-/// A selection, made to be asked about many jobs.
+/// A job selection, indexed for repeated membership tests.
 #[derive(Debug)]
 pub struct Meant {
     all: bool,
@@ -50,7 +50,7 @@ pub struct Meant {
 }
 
 impl Meant {
-    /// `None`: every job.
+    /// Indexes a selection. `None` selects every job.
     pub fn of(selection: Option<&JobSelection>) -> Self {
         Self {
             all: selection.is_none_or(JobSelection::all),
@@ -67,7 +67,7 @@ impl Meant {
         }
     }
 
-    /// Whether it means this job.
+    /// Whether this job is selected.
     pub fn has(&self, key: JobKey) -> bool {
         self.all || self.clusters.contains(&key.cluster) || self.jobs.contains(&key)
     }
@@ -122,7 +122,7 @@ impl Core {
         self.jobs.get(&key)
     }
 
-    /// The numbers of one owner's clusters with unfinished jobs, and of all others.
+    /// The ids of the clusters with unfinished jobs, split into those of `owner` and all others.
     pub fn clusters_of(&self, owner: &str) -> (Vec<u32>, Vec<u32>) {
         self.clusters
             .keys()
@@ -166,15 +166,15 @@ impl Core {
         self.clusters.iter().map(view).collect()
     }
 
-    /// How many jobs of a cluster with unfinished jobs there are in all, and how many of them
-    /// have ended and failed (or were removed).
+    /// For a cluster with unfinished jobs: the total number of jobs, how many have ended, and how
+    /// many of those failed or were removed.
     pub fn progress(&self, cluster: u32) -> Option<(u32, u32, u32)> {
         let c = self.clusters.get(&cluster)?;
         let failed = c.failed + c.removed;
         Some((c.total, c.completed + failed, failed))
     }
 
-    /// Adds to views of unfinished jobs their whole descriptions.
+    /// Adds the complete description to each view of an unfinished job.
     pub fn describe(&self, views: &mut [JobView]) {
         for view in views {
             let (cluster, proc) = (view.cluster, view.proc);
@@ -240,7 +240,7 @@ impl Core {
     }
 }
 
-/// A job of the history.
+/// The view of a job in the history.
 pub fn past(key: JobKey, cluster: &Cluster, end: &StoredEnd, default_memory_mib: u64) -> JobView {
     let mut spec = cluster.spec(key.proc);
     if let Some(edits) = &end.edits {
@@ -266,7 +266,7 @@ pub fn past(key: JobKey, cluster: &Cluster, end: &StoredEnd, default_memory_mib:
     view
 }
 
-/// The names of what others reach in its container.
+/// The names of the services of a job's container.
 fn services(spec: &JobSpec) -> Vec<String> {
     let services = spec.container.iter().flat_map(|c| &c.services);
     services.map(|service| service.name.clone()).collect()
@@ -303,7 +303,8 @@ fn used(view: &mut JobView, exit: &Exit) {
     view.system_cpu_seconds = Some(exit.system_cpu_ns as f64 / 1e9);
 }
 
-/// A command line for people; where the image names the program, it stands for that.
+/// A command line for display. If the image supplies the program, the image's name is shown
+/// instead.
 fn command(spec: &JobSpec) -> String {
     let image = spec.container.as_ref().map(|c| c.image.clone());
     let mut line = spec.executable.clone().or(image).unwrap_or_default();

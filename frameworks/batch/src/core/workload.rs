@@ -1,7 +1,8 @@
 //! The queue as a workload of the SDK's scheduler.
 //!
-//! Ordinary offers serve a queue best: jobs of every size fill them. It also says which jobs wait, so
-//! that a large one gets its agent although small tasks of others take every core that comes free.
+//! Ordinary offers suit a queue best, because jobs of every size can fill them. The queue also
+//! reports its idle jobs as demand, so that a large job gets an agent even when other frameworks'
+//! small tasks take every core that becomes free.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -68,7 +69,8 @@ impl Workload for Core {
         }
     }
 
-    /// Nothing is stopped early: what still runs when its agent goes is run again elsewhere.
+    /// No run is stopped early. A job that still runs when its agent becomes unavailable runs again
+    /// elsewhere.
     fn vacate(&mut self, request: &VacateRequest) -> VacateReply {
         match self.free_at(&request.agent) {
             Some(at) if at <= request.window.start => VacateReply::Accept,
@@ -78,13 +80,13 @@ impl Workload for Core {
 }
 
 impl Core {
-    /// Jobs that a limit held back may start now.
+    /// Requests a new scheduling pass, because jobs that a limit blocked may now start.
     pub(super) fn look_again(&mut self) {
         self.scheduler.all_demand_changed();
         self.scheduler.wake();
     }
 
-    /// Tells the master what has changed in this step.
+    /// Sends the calls that result from this step to the master.
     pub(super) fn report_to_master(&mut self, now: Timestamp) {
         let changes = self.idle.changes();
         if std::mem::replace(&mut self.stated_as_of, changes) != changes {
@@ -98,7 +100,7 @@ impl Core {
         }
     }
 
-    /// The input that follows a plan states what changed because of it.
+    /// Applies a new plan. The resulting changes are reported in the step of the next input.
     fn on_plan(&mut self, previous: &Plan) {
         let plan = self.scheduler.plan().clone();
         if !Arc::ptr_eq(&previous.agents, &plan.agents) {

@@ -1,4 +1,4 @@
-//! DAGMan's settings: the file behind `CONFIG` or `-config`.
+//! DAGMan's settings, from the file named by `CONFIG` or `-config`.
 
 use super::manager::Limits;
 use crate::submit::lines::shorten;
@@ -16,10 +16,10 @@ pub enum DagConfigError {
     NotBoolean { line: usize, text: String },
 }
 
-/// Sets what the text says; the names of settings that have no effect.
+/// Applies the settings in `text`. Returns the names of those that have no effect.
 ///
 /// # Errors
-/// The line that makes no sense.
+/// A message about the first invalid line.
 pub fn apply(limits: &mut Limits, text: &str) -> Result<Vec<String>, DagConfigError> {
     let mut others = Vec::new();
     for (line, number) in text.lines().map(str::trim).zip(1..) {

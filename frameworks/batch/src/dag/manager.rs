@@ -1,105 +1,108 @@
-//! What of a graph runs when.
+//! Decides when each node of a DAG runs.
 //!
-//! A pure state machine: who drives it writes each [`Input`] down before he does what follows from it.
-//! After a crash the same inputs lead to the same state, and [`Manager::pending`] says what was under way.
+//! This is a pure state machine: its driver persists each [`Input`] before it executes the
+//! resulting actions. After a crash, the same inputs lead to the same state, and
+//! [`Manager::pending`] returns the actions that were in progress.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Graph, Node, Part};
 
-/// What the jobs of a node are worth that did not run because its first script failed.
+/// The exit value of a node's jobs that did not run because its PRE script failed.
 const SKIPPED: i32 = -1004;
 /// `$DAG_STATUS` of a DAG that a halt ended.
 const HALTED: u32 = 6;
 
-/// Limits for what runs at a time; 0: none.
+/// Concurrency limits and settings of a DAG. A limit of 0 means unlimited.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Limits {
-    /// Nodes with jobs in the queue.
+    /// The maximum number of nodes with jobs in the queue.
     pub jobs: usize,
-    /// Scripts before jobs.
+    /// The maximum number of running PRE scripts.
     pub pre: usize,
-    /// Scripts behind jobs.
+    /// The maximum number of running POST scripts.
     pub post: usize,
-    /// Jobs that wait in the queue; for whoever submits them to keep to.
+    /// The maximum number of idle jobs in the queue. The driver enforces it.
     pub idle: usize,
-    /// The script behind jobs runs also when the one before them failed.
+    /// Whether the POST script runs even if the PRE script failed.
     pub always_post: bool,
     /// `VARS` override the submit description by default; applied by the driver.
     pub appends_variables: bool,
 }
 
-/// What has happened.
+/// An input to the DAG's state machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Input {
-    /// The script before a node's jobs ended with this code.
+    /// A node's PRE script exited with this code.
     Pre(usize, i32),
-    /// All jobs of a node have ended: 0, or the code of one that failed, or its signal below 0.
+    /// All jobs of a node have ended. The value is 0, or a failed job's exit code or negated
+    /// signal.
     Jobs(usize, i32),
-    /// The script behind them ended with this code.
+    /// A node's POST script exited with this code.
     Post(usize, i32),
-    /// The provisioner says that it is ready.
+    /// The provisioner reported that it is ready.
     Provisioned,
-    /// The graph is to end.
+    /// The DAG must stop.
     Stop,
     /// No more PRE scripts or jobs start, except for the FINAL node. The DAG fails once nothing runs.
     Halt,
     /// Ends a halt.
     Resume,
-    /// A node's jobs were ordered but not submitted, and wait for a new order.
+    /// The submission of a node's jobs was requested but not performed, and must be requested
+    /// again.
     Deferred(usize),
 }
 
-/// What is to be done.
+/// An action for the driver to perform.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Order {
-    /// Run the script before a node's jobs.
+    /// Run a node's PRE script.
     Pre(usize),
-    /// Submit its jobs.
+    /// Submit a node's jobs.
     Jobs(usize),
-    /// Run the script behind them.
+    /// Run a node's POST script.
     Post(usize),
-    /// Remove its jobs; nobody waits for them.
+    /// Remove a node's jobs without waiting for them.
     Remove(usize),
 }
 
-/// Where a node stands.
+/// The stage of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Stage {
-    /// For nodes before it.
+    /// It waits for its parents.
     #[default]
     Waits,
-    /// Nothing but limits is in its way.
+    /// Only limits keep it from starting.
     Ready,
-    /// Its first script runs.
+    /// Its PRE script is running.
     Pre,
     /// Its jobs may be submitted.
     Submittable,
     /// Its jobs are in the queue.
     Jobs,
-    /// Its second script may run.
+    /// Its POST script may run.
     Postable,
-    /// Its second script runs.
+    /// Its POST script is running.
     Post,
     /// It is done.
     Done,
-    /// It failed as often as it may.
+    /// It failed and has no retries left.
     Failed,
-    /// One before it failed.
+    /// It cannot run because an ancestor failed.
     Futile,
 }
 
-/// What is known of a node.
+/// The run-time state of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// Where it stands.
+    /// Its current stage.
     pub stage: Stage,
-    /// How often it was tried before.
+    /// The number of earlier attempts.
     pub retry: u32,
-    /// What its first script ended with.
+    /// The exit code of its PRE script.
     pub pre: Option<i32>,
-    /// What its jobs ended with.
+    /// The exit value of its jobs.
     pub value: Option<i32>,
     waits_for: usize,
 }
@@ -107,7 +110,7 @@ pub struct Progress {
 impl Stage {
     const COUNT: usize = Self::Futile as usize + 1;
 
-    /// Whether something is still to come of it by itself.
+    /// Whether a node in this stage can progress without waiting for its parents.
     const fn is_active(self) -> bool {
         matches!(
             self,
@@ -116,10 +119,10 @@ impl Stage {
     }
 }
 
-/// Nodes in the order in which they begin.
+/// Nodes in start order.
 type Line = BTreeSet<(Reverse<i32>, usize)>;
 
-/// What limits are about.
+/// The kind of activity that a limit applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
     Pre,
@@ -127,27 +130,27 @@ enum Kind {
     Post,
 }
 
-/// A graph that runs.
+/// The state machine of a running DAG.
 #[derive(Debug)]
 pub struct Manager {
-    /// What runs.
+    /// The DAG.
     pub graph: Graph,
-    /// Within which limits.
+    /// Its limits.
     pub limits: Limits,
     nodes: Vec<Progress>,
-    /// Nodes that only limits hold back, in three places.
+    /// The three queues of nodes that only limits hold back.
     ready: Line,
     submittable: Line,
     postable: Line,
     running: BTreeMap<Kind, usize>,
-    /// Nodes of each category that have begun.
+    /// The number of started nodes in each category.
     categories: BTreeMap<String, usize>,
     n_active: usize,
     n_failed: usize,
     /// The number of nodes in each stage.
     counts: [usize; Stage::COUNT],
     is_halted: bool,
-    /// Why it ends early: DAGMan's status, and the code to end with.
+    /// Set if the DAG stops early: DAGMan's status and the exit code.
     ends: Option<(u32, i32)>,
     last_began: bool,
     /// The provisioner, while the others wait for it.
@@ -157,7 +160,7 @@ pub struct Manager {
 }
 
 impl Manager {
-    /// With nothing begun; also what is to be done first.
+    /// Creates the state machine with no node started, and returns the initial actions.
     pub fn new(graph: Graph, limits: Limits) -> (Self, Vec<Order>) {
         let nodes = graph.nodes.iter().map(|node| Progress {
             waits_for: node.parents.len(),
@@ -212,7 +215,7 @@ impl Manager {
         self.awaited
     }
 
-    /// What is known of each node.
+    /// The state of each node.
     pub fn progress(&self) -> &[Progress] {
         &self.nodes
     }
@@ -249,7 +252,7 @@ impl Manager {
         (status, self.n_failed)
     }
 
-    /// What it ends with, once it has ended.
+    /// The DAG's exit code, once it has ended.
     pub fn ended(&self) -> Option<i32> {
         if self.n_active > 0 {
             return None;
@@ -261,7 +264,7 @@ impl Manager {
         let Some(last) = self.graph.last else {
             return Some(code);
         };
-        // It has the last word.
+        // The FINAL node determines the result.
         match self.nodes[last].stage {
             Stage::Done => Some(0),
             Stage::Failed => Some(code.max(1)),
@@ -269,7 +272,7 @@ impl Manager {
         }
     }
 
-    /// What is under way: after a replay it has to be looked for, or begun again.
+    /// The actions in progress. After a replay, the driver must look them up or start them again.
     pub fn pending(&self) -> Vec<Order> {
         let mut nodes: Vec<_> = self.nodes.iter().enumerate().collect();
         nodes.sort_by_key(|(at, _)| self.place(*at));
@@ -282,7 +285,7 @@ impl Manager {
         orders.collect()
     }
 
-    /// Takes what has happened, and says what follows. What nobody waits for changes nothing.
+    /// Handles an input and returns the resulting actions. An unexpected input changes nothing.
     pub fn take(&mut self, input: Input) -> Vec<Order> {
         let mut orders = Vec::new();
         match input {
@@ -350,7 +353,8 @@ impl Manager {
         (Reverse(priority), at)
     }
 
-    /// Nodes that run all along come first, and take nobody's place among the jobs.
+    /// Whether a node counts against the job limit. Service and provisioner nodes do not, and they
+    /// start first.
     fn is_counted(&self, at: usize) -> bool {
         matches!(self.node(at).part, Part::Job | Part::Final)
     }
@@ -360,7 +364,7 @@ impl Manager {
         self.ready.insert(self.place(at));
     }
 
-    /// Its jobs come next.
+    /// Advances a node to the submission of its jobs.
     fn submit(&mut self, at: usize, orders: &mut Vec<Order>) {
         self.set(at, Stage::Submittable);
         if self.node(at).noop {
@@ -383,7 +387,7 @@ impl Manager {
         }
     }
 
-    /// A node has done all that it does in one go, and this came of it.
+    /// Handles the end of one attempt of a node, with its exit value.
     fn finish(&mut self, at: usize, value: i32, orders: &mut Vec<Order>) {
         let (retries, until) = self.node(at).retries;
         let abort = self.node(at).abort.filter(|(bad, _)| *bad == value);
@@ -437,7 +441,7 @@ impl Manager {
         }
     }
 
-    /// Ends the graph: what waits stays undone, and jobs in the queue are removed.
+    /// Stops the DAG: waiting nodes do not run, and jobs in the queue are removed.
     fn stop(&mut self, status: u32, code: i32, orders: &mut Vec<Order>) {
         if self.ends.is_some() {
             return;
@@ -503,7 +507,7 @@ impl Manager {
         *self.running.entry(kind).or_default() += 1;
     }
 
-    /// Begins what nothing holds back any more.
+    /// Starts everything that is no longer blocked.
     fn go_on(&mut self, orders: &mut Vec<Order>) {
         loop {
             let is_paused = self.is_halted && !self.last_began;
@@ -593,7 +597,7 @@ mod tests {
         let next = manager.take(Input::Jobs(0, 0));
         assert_eq!(names(&manager, &next), ["b", "c"]);
         assert_eq!(manager.take(Input::Jobs(2, 0)), []);
-        // Twice is once.
+        // A duplicate input has no effect.
         assert_eq!(manager.take(Input::Jobs(2, 0)), []);
         let next = manager.take(Input::Jobs(1, 0));
         assert_eq!(names(&manager, &next), ["d"]);

@@ -1,11 +1,11 @@
-//! Graphs of jobs, as DAGMan has them: what runs after what, with scripts before and behind.
+//! DAGMan-compatible workflows: jobs with dependencies, and PRE and POST scripts.
 //!
-//! - this file: a graph. [`read`]: the text of a `.dag` file.
-//! - [`manager`]: what runs when, as a pure state machine; its inputs are written down, and replaying
-//!   them is all there is to recovery.
+//! - this file: the DAG's data model. [`read`]: the parser for `.dag` files.
+//! - [`manager`]: node scheduling as a pure state machine. Its inputs are journaled, and recovery
+//!   simply replays them.
 //! - [`config`]: DAGMan's settings.
-//! - [`rescue`]: what a graph that failed leaves for its next run.
-//! - [`runner`]: runs a graph as a client of the queue.
+//! - [`rescue`]: rescue files, which let a failed DAG resume.
+//! - [`runner`]: runs a DAG as a client of the queue.
 
 pub mod config;
 pub mod manager;
@@ -15,27 +15,28 @@ pub mod runner;
 
 use std::collections::BTreeMap;
 
-/// What a node's jobs are described by.
+/// The source of a node's submit description.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Description {
-    /// A submit file, read when the node is ready: nodes before it may write it.
+    /// A submit file. It is read only when the node is ready, so earlier nodes may write it.
     File(String),
     /// A submit file's text.
     Text(String),
-    /// Another graph, in a file of its own.
+    /// A sub-DAG in its own file.
     Graph(String),
 }
 
-/// Something that runs on this machine before or behind a node's jobs.
+/// A script that runs on this machine before or after a node's jobs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Script {
-    /// Its program and arguments, with `$JOB` and its kin.
+    /// The program and its arguments, which may contain macros such as `$JOB`.
     pub line: String,
-    /// Run again after so many seconds when it ends with this code.
+    /// An exit code and a delay in seconds: if the script exits with that code, it runs again after
+    /// the delay.
     pub defer: Option<(i32, u64)>,
-    /// The file that its standard output is added to (`DEBUG`).
+    /// The file that its standard output is appended to (`DEBUG`).
     pub stdout: Option<String>,
-    /// The same for its standard error.
+    /// The file that its standard error is appended to.
     pub stderr: Option<String>,
 }
 
@@ -46,89 +47,89 @@ pub struct Variable {
     pub name: String,
     /// Its value.
     pub value: String,
-    /// Whether it overrides the description; `None`: as `DAGMAN_DEFAULT_APPEND_VARS` says.
+    /// Whether it overrides the description. `None` defers to `DAGMAN_DEFAULT_APPEND_VARS`.
     pub last: Option<bool>,
 }
 
-/// What a node is to its graph. Only those of the first kind have parents and children.
+/// The kind of a DAG node. Only ordinary job nodes have parents and children.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Part {
-    /// Its work.
+    /// An ordinary node.
     Job,
-    /// Runs when nothing else will.
+    /// Runs last, when no other node can run.
     Final,
-    /// Runs beside the others and is removed after them; how it ends does not count.
+    /// Runs alongside the other nodes and is removed after them. Its result is ignored.
     Service,
-    /// Runs first; the others begin when it says that it is ready, or has succeeded.
+    /// Runs first. The other nodes start when it reports that it is ready, or has succeeded.
     Provisioner,
 }
 
 /// A node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Node {
-    /// As other lines call it.
+    /// The name by which other lines refer to it.
     pub name: String,
-    /// What runs.
+    /// Its submit description.
     pub description: Description,
-    /// What it is to the graph.
+    /// The kind of node.
     pub part: Part,
-    /// Runs when one of its jobs is held.
+    /// The script that runs when one of its jobs is held.
     pub hold: Option<Script>,
-    /// Where it is written what is done when it begins.
+    /// The file to which the DAG's progress is saved when this node starts.
     pub save_point: Option<String>,
-    /// Where it starts, relative to the graph's folder; empty: there.
+    /// Its working directory, relative to the DAG's. Empty means the DAG's directory.
     pub dir: String,
-    /// Nothing runs, but its scripts.
+    /// Only its scripts run, and no jobs.
     pub noop: bool,
-    /// It was done by an earlier run.
+    /// An earlier run completed it.
     pub done: bool,
     /// Indices of the nodes that must be done first.
     pub parents: Vec<usize>,
     /// Indices of the nodes that wait for it.
     pub children: Vec<usize>,
-    /// How often it is tried again, and the value that ends that.
+    /// The number of retries, and the exit value that prevents a retry.
     pub retries: (u32, Option<i32>),
-    /// Before its jobs.
+    /// The script that runs before its jobs.
     pub pre: Option<Script>,
-    /// Behind its jobs; its value is the node's.
+    /// The script that runs after its jobs. Its exit value becomes the node's.
     pub post: Option<Script>,
-    /// The value of `pre` by which the rest of the node is skipped.
+    /// The exit value of `pre` that skips the rest of the node.
     pub pre_skip: Option<i32>,
-    /// Higher first.
+    /// Higher values run first.
     pub priority: i32,
-    /// For its submit description.
+    /// The variables for its submit description.
     pub variables: Vec<Variable>,
     /// Nodes of one category share a limit.
     pub category: Option<String>,
-    /// The value that ends the whole graph, and the code that it then ends with.
+    /// The exit value that aborts the whole DAG, and the DAG's exit code in that case.
     pub abort: Option<(i32, Option<i32>)>,
 }
 
-/// A graph.
+/// A parsed DAG.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Graph {
-    /// All nodes but the last one, in the order of the file.
+    /// The nodes, in file order.
     pub nodes: Vec<Node>,
-    /// Its index: it runs when nothing else will, whatever came of it.
+    /// The index of the FINAL node, which runs when no other node can, whatever the outcome.
     pub last: Option<usize>,
-    /// How many nodes of a category run at a time.
+    /// The maximum number of concurrent nodes in each category.
     pub categories: BTreeMap<String, usize>,
     /// Attributes of the job that runs it.
     pub attributes: Vec<Variable>,
-    /// Where a drawing of it goes (`DOT`).
+    /// The path of the Graphviz file (`DOT`).
     pub drawing: Option<String>,
-    /// Whether the drawing follows the progress (`DOT … UPDATE`).
+    /// Whether the Graphviz file is updated with the progress (`DOT … UPDATE`).
     pub updates_drawing: bool,
-    /// Where its state is told (`NODE_STATUS_FILE`).
+    /// The path of the node status file (`NODE_STATUS_FILE`).
     pub status_file: Option<String>,
-    /// Where each event is told (`JOBSTATE_LOG`).
+    /// The path of the job state log (`JOBSTATE_LOG`).
     pub jobstate_log: Option<String>,
     /// The file with its settings (`CONFIG`).
     pub config: Option<String>,
-    /// Variables that whoever runs it takes from its submitter (`ENV GET`).
+    /// The environment variables that the DAG's runner inherits from the submitter (`ENV GET`).
     pub inherited: Vec<String>,
-    /// Variables that he is given (`ENV SET`).
+    /// The environment variables that are set for the runner (`ENV SET`).
     pub environment: Vec<(String, String)>,
-    /// What is accepted and has no effect.
+    /// Warnings about settings that are accepted but have no effect.
     pub warnings: Vec<String>,
 }

@@ -1,4 +1,4 @@
-//! The text of a `.dag` file.
+//! The parser for `.dag` files.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -7,30 +7,30 @@ use super::{Description, Graph, Node, Part, Script, Variable};
 use crate::submit::lines::shorten;
 use crate::submit::quote;
 
-/// The most nodes of a graph.
+/// The maximum number of nodes in a DAG.
 const NODES_MAX: usize = 1_000_000;
-/// The most pairs of a parent and a child; each takes 16 bytes.
+/// The maximum number of edges. Each takes 16 bytes.
 const EDGES_MAX: usize = 100_000_000;
-/// The most files that include each other.
+/// The maximum nesting depth of included and spliced files.
 const FILES_MAX: usize = 20;
 
-/// Why a file is no graph.
+/// An error in a DAG file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{file}, line {line}: {problem}")]
 pub struct ReadError {
-    /// In which file.
+    /// The file's name.
     pub file: String,
-    /// Counted from 1; 0: the file as a whole.
+    /// The line number, from 1. 0 refers to the whole file.
     pub line: usize,
-    /// What is wrong and what to do.
+    /// The problem and its fix.
     pub problem: String,
 }
 
-/// Reads a file by its path, relative to the graph's folder.
+/// Reads a file by its path, relative to the DAG's directory.
 pub type Files<'a> = &'a dyn Fn(&Path) -> std::io::Result<String>;
 
-/// Several nodes under one name: those that nothing of it comes before, and those that nothing of it
-/// follows.
+/// A group of nodes under one name: its initial nodes, which have no parents in it, and its
+/// terminal nodes, which have no children in it.
 #[derive(Debug, Clone, Default)]
 struct Splice {
     first: Vec<usize>,
@@ -48,14 +48,14 @@ struct Reader<'a> {
     pins: BTreeMap<(String, String), BTreeMap<i32, Vec<usize>>>,
 }
 
-/// Where a line stands, and how its names begin.
+/// The location of a line, and the prefix of the names in it.
 #[derive(Clone)]
 struct Place<'a> {
     file: &'a str,
     line: usize,
-    /// `splice+` of all splices around it.
+    /// `splice+` for each enclosing splice.
     prefix: &'a str,
-    /// The folder of those.
+    /// The directory of the enclosing splices.
     dir: &'a str,
     depth: usize,
 }
@@ -80,10 +80,10 @@ impl Place<'_> {
     }
 }
 
-/// Reads a graph with all that it names.
+/// Parses a DAG and all files that it includes.
 ///
 /// # Errors
-/// The first line that makes no sense, or nodes that wait for each other in a circle.
+/// The first invalid line, or a dependency cycle.
 pub fn read(file: &str, files: Files<'_>) -> Result<Graph, ReadError> {
     read_all(file, &[], files)
 }
@@ -123,7 +123,7 @@ pub fn read_all(file: &str, others: &[String], files: Files<'_>) -> Result<Graph
             edges.sort_unstable();
             edges.dedup();
         }
-        // A description may stand below the nodes that use it.
+        // A description may be defined after the nodes that use it.
         if let Description::File(name) = &node.description
             && let Some(text) = reader.descriptions.get(name)
         {
@@ -137,7 +137,7 @@ pub fn read_all(file: &str, others: &[String], files: Files<'_>) -> Result<Graph
     Ok(reader.graph)
 }
 
-/// A node of a circle.
+/// Returns a node that a dependency cycle blocks, if there is a cycle.
 fn circle(graph: &Graph) -> Option<&str> {
     let mut waits: Vec<usize> = graph.nodes.iter().map(|node| node.parents.len()).collect();
     let mut free: Vec<usize> = (0..waits.len())
@@ -376,7 +376,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// The nodes of a name: one, those of a splice, or all.
+    /// Resolves a name to one node, the nodes of a splice, or all nodes.
     fn named(&self, place: &Place<'_>, name: &str, first: bool) -> Result<Vec<usize>, ReadError> {
         if name.eq_ignore_ascii_case("ALL_NODES") {
             let all = self.graph.nodes.iter().enumerate();
@@ -408,7 +408,7 @@ impl Reader<'_> {
         }
     }
 
-    /// A line about nodes or the whole graph.
+    /// Handles a line that configures nodes or the whole DAG.
     fn about(&mut self, place: &Place<'_>, word: &str, rest: &str) -> Result<(), ReadError> {
         let (name, behind) = cut(rest);
         match word {

@@ -1,4 +1,4 @@
-//! What a graph that failed leaves: a file that names what is done, so that the next run does the rest.
+//! Rescue files: a failed DAG records its completed nodes, so that the next run does only the rest.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::manager::{Manager, Stage};
 use super::{Graph, Part};
 
-/// The most rescue files of a graph.
+/// The maximum number of rescue files of a DAG.
 pub const MOST: u32 = 999;
 
 /// `x.dag.rescue001`.
@@ -24,7 +24,7 @@ pub fn next(file: &str) -> u32 {
     latest(file).map_or(1, |number| MOST.min(number + 1))
 }
 
-/// Where a save point of this name is: a bare name lies in `save_files` beside the graph.
+/// The path of a save point file. A bare name is placed in `save_files` next to the DAG file.
 pub fn save_point(graph: &Path, name: &str) -> PathBuf {
     if name.contains('/') {
         name.into()
@@ -78,10 +78,10 @@ pub struct RescueFileError {
     pub line: usize,
 }
 
-/// Marks what a rescue file says is done.
+/// Marks the nodes that a rescue file lists as done.
 ///
 /// # Errors
-/// A line that is none, or a node that is not there (any more).
+/// A line is invalid, or names a node that is not in the DAG.
 pub fn apply(graph: &mut Graph, text: &str) -> Result<(), RescueFileError> {
     let mut names: std::collections::BTreeMap<String, usize> = std::collections::BTreeMap::new();
     for (at, node) in graph.nodes.iter().enumerate() {
@@ -95,7 +95,7 @@ pub fn apply(graph: &mut Graph, text: &str) -> Result<(), RescueFileError> {
         if word.starts_with('#') {
             continue;
         }
-        // How often it may still be tried is counted anew.
+        // Retry counts start over.
         if word.eq_ignore_ascii_case("RETRY") {
             continue;
         }

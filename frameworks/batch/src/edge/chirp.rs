@@ -1,6 +1,6 @@
 //! `condor_chirp`: requests of running jobs.
 //!
-//! A run proves itself with a token in its environment, an HMAC of its task id. The key is stored
+//! A run authenticates with a token in its environment, an HMAC of its task id. The key is stored
 //! with the queue, so tokens survive a restart. A token is valid only while its run is current.
 
 use std::fs::OpenOptions;

@@ -1,7 +1,7 @@
 //! The queue's database as a [`Storage`].
 //!
-//! Its lock decides which process serves, and a hung process keeps it. The election only says who
-//! opens it next.
+//! Its lock decides which process is the leader, and a hung process keeps the lock. The election
+//! only decides which process opens it next.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,10 +13,10 @@ use anyhow::{Context as _, anyhow};
 use crate::core::{Durable, Record};
 use crate::store::{Reader, Store, StoreError};
 
-/// How often event logs that could not be written are tried again.
+/// The retry interval for event logs that could not be written.
 const LOG_RETRY: Duration = Duration::from_secs(2);
 
-/// Where the database is.
+/// The location of the database.
 #[derive(Debug)]
 pub(crate) struct Directory {
     pub(super) path: PathBuf,

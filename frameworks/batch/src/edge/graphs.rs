@@ -1,5 +1,7 @@
-//! How graphs of jobs stand, as those who run them say. For people to look at: nothing follows from it, and
-//! it is in memory alone, since whoever runs a graph says all of it again when it is not known.
+//! The progress of DAGs, as reported by their runners.
+//!
+//! It is for display only and affects no decision. It is not persisted, because a runner sends a
+//! full report again when the queue does not know its DAG.
 
 use std::collections::VecDeque;
 
@@ -7,19 +9,19 @@ use allotment_proto::allot::{DagView, ReportDagRequest};
 use prost::Message as _;
 use tonic::Status;
 
-/// Beyond so many graphs, or bytes of them, those go that were not heard of for longest.
+/// Beyond this number of DAGs, or this many bytes, the least recently reported ones are evicted.
 const GRAPHS_MAX: usize = 1000;
 const BYTES_MAX: usize = 128 * 1024 * 1024;
-/// About what a node takes in memory, and the longest word for its state.
+/// The approximate memory of one node, and the maximum length of its state name.
 const NODE_BYTES: usize = 160;
 const STATE_MAX: usize = 16;
 
-/// Each with its bytes.
+/// The reported DAGs, each with its approximate size in bytes.
 #[derive(Debug, Default)]
 pub(crate) struct Graphs(VecDeque<(DagView, usize)>);
 
 impl Graphs {
-    /// Takes a report of somebody who `may` act for some owners.
+    /// Applies a report. `may` checks that the caller may act for the DAG's owner.
     pub(super) fn take(
         &mut self,
         ReportDagRequest { dag, whole }: ReportDagRequest,
@@ -71,7 +73,7 @@ impl Graphs {
         Ok(())
     }
 
-    /// The graph that a cluster runs, or else is a node of.
+    /// The DAG that a cluster runs, or else the DAG of which it is a node.
     pub(super) fn show(&self, cluster: u32) -> Result<DagView, Status> {
         let all = || self.0.iter().map(|(dag, _)| dag);
         let has = |dag: &&DagView| dag.nodes.iter().any(|node| node.cluster == Some(cluster));

@@ -22,7 +22,7 @@ fn specs(request: &mut SubmitJobsRequest) -> impl Iterator<Item = &mut JobSpec> 
     })
 }
 
-/// Puts an account that names only a user, and perhaps `nice_user`, into the team's group.
+/// Moves an account that names only a user, optionally with `nice_user`, into the team's group.
 fn within(team: &str, account: &str) -> String {
     let user = account.strip_prefix(NICE).unwrap_or(account);
     if user.contains('.') {
@@ -33,7 +33,8 @@ fn within(team: &str, account: &str) -> String {
 }
 
 impl Server {
-    /// Gives jobs without a group that of the caller's first team, and checks all groups.
+    /// Assigns jobs without a group to the caller's first team, and checks the caller's permission
+    /// for all groups.
     pub(super) async fn settle_groups(
         &self,
         asker: &Asker,

@@ -1,4 +1,4 @@
-//! What is served over plain HTTP: input for agents; and files as streams.
+//! The plain HTTP endpoints, which serve input files to agents, and helpers that stream files.
 
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -17,12 +17,12 @@ use tonic::Status;
 use super::service::Queue;
 use super::spool::{Item, send_archive};
 
-/// How much of a file is read at a time.
+/// The number of bytes that are read from a file at a time.
 pub(super) const PIECE: usize = 64 * 1024;
 
 pub(super) type Streamed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// A stream fed by a task of its own.
+/// A stream that is fed by its own task.
 pub(super) fn async_stream<T, F, Fut>(feed: F) -> Streamed<T>
 where
     T: Send + 'static,
@@ -34,7 +34,7 @@ where
     Box::pin(ReceiverStream::new(items))
 }
 
-/// Opens a file of this machine with somebody's rights.
+/// Opens a local file with the permissions of `user`.
 pub(super) async fn open(
     user: Option<allot::JobUser>,
     path: PathBuf,
@@ -42,7 +42,7 @@ pub(super) async fn open(
     tokio::task::spawn_blocking(move || crate::owner::read(user.as_ref(), &path)).await?
 }
 
-/// A file of this machine, piece by piece.
+/// Streams a local file in chunks.
 pub(super) fn file(file: std::fs::File, path: String) -> Streamed<allot::SandboxChunk> {
     async_stream(move |out| async move {
         use tokio::io::AsyncReadExt as _;

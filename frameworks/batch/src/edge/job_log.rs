@@ -1,4 +1,4 @@
-//! What a job wrote to standard output or error: from its sandbox, or from its file here.
+//! Streams a job's standard output or error, from its sandbox or from its local file.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::serve::Server;
 use crate::core::job::JobKey;
 use crate::core::kept::{Access, below};
 
-/// How often a followed file is checked for more.
+/// How often a followed file is checked for new data.
 const POLL: Duration = Duration::from_millis(200);
 
 impl Server {
@@ -80,7 +80,7 @@ impl Server {
                 });
                 Ok(Box::pin(chunks))
             }
-            // The sandbox is gone or out of reach: what was transferred will do.
+            // The sandbox is deleted or unreachable, so fall back to the transferred file.
             Err(error) => match self.transferred(&job, place).await {
                 Some(opened) => Ok(self.tail(opened, None)),
                 None => Err(Status::unavailable(error.to_string())),
@@ -110,7 +110,7 @@ impl Server {
         lasts.await.unwrap_or(false)
     }
 
-    /// Streams a file, and what is added to it while the run `follows` lasts.
+    /// Streams a file, and keeps following it while the run `follows` is active.
     fn tail(
         &self,
         file: std::fs::File,
@@ -151,7 +151,7 @@ impl Server {
         })
     }
 
-    /// What was transferred of a job's output to `place`, read as its owner.
+    /// Opens the transferred output of a job at `place`, as the job's owner.
     async fn transferred(&self, job: &allot::JobView, place: &str) -> Option<std::fs::File> {
         let (key, spec) = (
             JobKey {

@@ -1,5 +1,7 @@
-//! The folder in which the queue keeps files of jobs ([`crate::core::kept`]): what comes in from submitters
-//! on other machines, what goes back, and what goes away. It holds plain files and folders alone.
+//! File operations on the queue's spool directory ([`crate::core::kept`]).
+//!
+//! It receives files from remote submitters, sends their output back and deletes unused files. The
+//! directory holds only regular files and directories.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
@@ -20,12 +22,12 @@ use crate::pieces::{self, Pieces};
 use crate::table::{ROWS_FILE, ROWS_MAX, ROWS_SPOOL};
 use allotment_framework_sdk::runtime;
 
-/// Spooled files leave so much of the disk to the queue's database.
+/// The free disk space that spooled files must leave for the queue's database.
 const FREE_MIN: u64 = 256 * 1024 * 1024;
-/// Files of no job may be those of a submission that is about to come.
+/// How long files that belong to no job are kept, because their submission may be about to arrive.
 const ORPHAN_SECONDS: u64 = 24 * 3600;
 
-/// Makes the folder in the queue's data folder; its absolute path.
+/// Creates the spool in the queue's data directory and returns its absolute path.
 pub(crate) fn make_root(data: &Path) -> io::Result<String> {
     let root = fs::canonicalize(data)?.join("files");
     DirBuilder::new()
@@ -35,7 +37,7 @@ pub(crate) fn make_root(data: &Path) -> io::Result<String> {
     Ok(root.to_string_lossy().into_owned())
 }
 
-/// Makes a folder and those on the way to it, durably.
+/// Creates a directory and its missing parents, durably.
 pub(super) fn make(folder: &Path) -> io::Result<()> {
     let missing = folder
         .ancestors()
@@ -47,11 +49,11 @@ pub(super) fn make(folder: &Path) -> io::Result<()> {
 }
 
 fn sync(folder: &Path) {
-    // Not every network disk can do this to a folder.
+    // Not every network file system can sync a directory.
     let _ = File::open(folder).and_then(|folder| folder.sync_all());
 }
 
-/// Removes a file or folder, if it is there.
+/// Removes a file or directory if it exists.
 pub(super) fn discard(path: &Path) {
     let removed = if path.is_dir() {
         fs::remove_dir_all(path)
@@ -65,7 +67,8 @@ pub(super) fn discard(path: &Path) {
     }
 }
 
-/// Removes what no folder in `used` has to do with: at once where it is `over`, else after a day.
+/// Removes the entries that belong to no directory in `used`: immediately if the directory is in
+/// `over`, and otherwise after a day.
 pub(super) fn sweep(root: &str, used: &BTreeSet<String>, over: &BTreeSet<String>) {
     let long_ago = (runtime::now().as_millis() / 1000).saturating_sub(ORPHAN_SECONDS);
     for entry in fs::read_dir(root).into_iter().flatten().flatten() {
@@ -82,7 +85,7 @@ pub(super) fn sweep(root: &str, used: &BTreeSet<String>, over: &BTreeSet<String>
     }
 }
 
-/// Keeps inputs for the cluster whose folder this will be.
+/// Stores input files in the spool directory of a cluster that is about to be submitted.
 pub(super) fn receive(root: &str, folder: &str, all: &[FilePiece]) -> Result<(), Status> {
     let disk = nix::sys::statvfs::statvfs(root);
     if disk
@@ -123,7 +126,7 @@ pub(super) fn receive(root: &str, folder: &str, all: &[FilePiece]) -> Result<(),
     Ok(())
 }
 
-/// Writes a piece of rows without syncing it. The submission makes them durable in the database, and
+/// Writes a chunk of rows without syncing it. The submission persists them in the database, and
 /// fails after a restart because its cluster id is no longer reserved.
 fn write_rows(piece: &FilePiece, path: &Path) -> io::Result<()> {
     let is_first = piece.offset() == 0;
@@ -157,7 +160,7 @@ pub(super) fn take_rows(
             })?;
             fs::read(&path)
         });
-        // A folder with anything else in it stays.
+        // A directory that contains other files is kept.
         let _ = fs::remove_file(&path)
             .and_then(|()| fs::remove_dir(format!("{folder}/in")))
             .and_then(|()| fs::remove_dir(&folder));
@@ -171,12 +174,12 @@ pub(super) fn take_rows(
     Ok(())
 }
 
-/// What a job left, and last its events for `log`.
+/// Streams a job's spooled output, followed by its events for `log`.
 pub(super) fn send(access: Access, job: JobKey, log: Option<String>) -> Streamed<FilePiece> {
     let (out, pieces) = mpsc::channel(2);
     tokio::task::spawn_blocking(move || {
         let outputs = Some(access.outputs(job)).filter(|folder| Path::new(folder).is_dir());
-        // The first is the root.
+        // Skip the first entry, which is the root.
         let files = outputs
             .into_iter()
             .flat_map(|folder| Pieces::new(&folder, "").skip(1));

@@ -1,5 +1,5 @@
-//! Completed jobs that are left in the queue (`leave_in_queue`, and spooled ones with their output) until
-//! somebody removes them or their expression lets them go.
+//! Completed jobs that are left in the queue (`leave_in_queue`, and spooled jobs with their output)
+//! until a user removes them or their expression becomes false.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -18,7 +18,8 @@ use crate::core::{Core, job_ad};
 use crate::store::Past;
 use allotment_framework_sdk::runtime;
 
-/// Only the disk waits for this: commands look at the expressions themselves.
+/// The cleanup interval. It only delays freeing disk space, because commands evaluate the
+/// expressions themselves.
 const TIDY_INTERVAL: Duration = Duration::from_secs(600);
 
 fn spools(jobs: &[Past]) -> impl Iterator<Item = String> {
@@ -39,7 +40,8 @@ impl Server {
             .0)
     }
 
-    /// Those that somebody means and may remove; what names nothing else is taken out of `selection`.
+    /// Returns the selected jobs that are left in the queue and that the caller may remove. Entries
+    /// that select nothing else are removed from `selection`.
     pub(super) async fn take_left(
         &self,
         asker: &Asker,
@@ -68,7 +70,8 @@ impl Server {
         Ok(left)
     }
 
-    /// Lets them go, with the files of clusters of which nothing else is there.
+    /// Removes these jobs from the queue, and deletes the spooled files of clusters that have no
+    /// other jobs.
     pub(super) async fn dismiss(&self, jobs: &[Past]) -> Result<(), Status> {
         if jobs.is_empty() {
             return Ok(());
@@ -105,7 +108,7 @@ impl Server {
         self.sweep(BTreeSet::new()).await
     }
 
-    /// Lets go of what nobody wants any more, from time to time.
+    /// Periodically removes expired jobs and unused spooled files.
     pub(crate) async fn keep_tidy(&self) -> Infallible {
         loop {
             tokio::time::sleep(TIDY_INTERVAL).await;

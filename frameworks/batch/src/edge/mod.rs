@@ -1,16 +1,18 @@
-//! The process around the queue.
+//! The I/O layer around the queue's state machine.
 //!
 //! - [`service`]: the queue as a service of the SDK's runtime; `database`: its storage.
-//! - `routes`: what is served, and to whom; [`serve`](mod@serve): the gRPC methods.
+//! - `routes`: the endpoints and their permissions; [`serve`](mod@serve): the gRPC methods.
 //! - `explain`: `/v1/why`.
-//! - [`http`]: what is served beside gRPC; [`places`]: where jobs will write.
-//! - [`transfer`]: output from the agents of ended runs; [`output_files`]: into its files here.
-//! - [`spool`]: input goes to agents on other machines.
-//! - [`kept`]: files of submitters on other machines; [`left`]: completed jobs that stay in sight.
-//! - [`job_log`]: what a job wrote; [`usage`]: what it uses; [`chirp`]: what it asks for.
-//! - [`graphs`]: how graphs of jobs stand.
-//! - [`rights`]: who may do what to which jobs.
-//! - [`waiters`]: callers that wait for jobs to end; [`why`]: reasons in sentences.
+//! - [`http`]: the HTTP endpoints; [`places`]: checks of the paths that jobs will write.
+//! - [`transfer`]: fetches the output of ended runs from agents; [`output_files`]: writes it to
+//!   local files.
+//! - [`spool`]: serves input files to remote agents.
+//! - [`kept`]: spooled files of remote submitters; [`left`]: completed jobs that are left in the
+//!   queue.
+//! - [`job_log`]: a job's output; [`usage`]: its resource usage; [`chirp`]: its requests.
+//! - [`graphs`]: the progress of DAGs.
+//! - [`rights`]: access control for jobs.
+//! - [`waiters`]: callers that wait for jobs to end; [`why`]: human-readable explanations.
 
 pub(crate) mod chirp;
 mod database;

@@ -1,7 +1,8 @@
-//! Files of a run on their way to their places here.
+//! Writes the output files of a run to their local destinations.
 //!
-//! Each is written beside its place and put on disk, and only when all of a run are there do they
-//! take their names: a full disk, or a network disk over its quota, leaves what was there before.
+//! Each file is written to a temporary file next to its destination and synced. They are renamed
+//! only when all files of the run are complete, so a full disk or an exceeded quota leaves the
+//! previous files intact.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions, Permissions};
@@ -19,17 +20,16 @@ use crate::owner::{self, act_as};
 /// The files of one run.
 #[derive(Debug)]
 pub(crate) struct OutputFiles {
-    /// Makes the names of files beside their places: of this run alone, and the same when it is
-    /// tried again.
+    /// Part of the temporary files' names. It is unique to this run and the same on a retry.
     tag: String,
     access: Access,
     open: Option<(TransferFile, File)>,
     written: Vec<Beside>,
-    /// Folders that were made, with the permissions they are to have.
+    /// The directories that were created, with their final permissions.
     folders: Vec<(String, u32)>,
 }
 
-/// A file that has not taken its place; it goes away with this value.
+/// A temporary file that is not yet renamed to its destination. It is deleted on drop.
 #[derive(Debug)]
 struct Beside {
     path: PathBuf,
@@ -40,7 +40,7 @@ struct Beside {
 
 impl Drop for Beside {
     fn drop(&mut self) {
-        // After it took its place there is nothing of this name.
+        // After the rename, this path no longer exists.
         let _ = act_as(self.user.as_ref(), || fs::remove_file(&self.path));
     }
 }
@@ -56,7 +56,7 @@ impl OutputFiles {
         }
     }
 
-    /// Makes a folder that files will go into, unless it is there.
+    /// Creates a destination directory unless it exists.
     pub(crate) fn folder(&mut self, folder: &TransferFile) -> Result<(), TransferProblem> {
         let path = &folder.to;
         let made = touch(&self.access, path, || match fs::create_dir(path) {
@@ -78,7 +78,7 @@ impl OutputFiles {
         touch(&self.access, to, create).map_err(|error| unwritable(file, &error))
     }
 
-    /// Makes a folder of the queue's own anew, with an empty one in it.
+    /// Recreates a spool directory, containing only the empty subdirectory `inside`.
     pub(crate) fn fresh(&self, folder: &str, inside: &str) -> Result<(), TransferProblem> {
         super::kept::discard(folder.as_ref());
         super::kept::make(&Path::new(folder).join(inside)).map_err(|error| TransferProblem::Write {
@@ -89,7 +89,7 @@ impl OutputFiles {
         })
     }
 
-    /// Adds a file of the queue's own to the one that was begun last.
+    /// Appends a spooled file to the current output file.
     pub(crate) fn copy(&mut self, kept: &Path) -> Result<(), TransferProblem> {
         let Some((file, open)) = &mut self.open else {
             return Ok(());
@@ -100,8 +100,8 @@ impl OutputFiles {
         copied.map(drop).map_err(|error| unwritable(file, &error))
     }
 
-    /// Begins a file, or goes on with the one before when this one belongs behind it. That one is
-    /// on disk otherwise, so this may take a while.
+    /// Starts a file, or continues the previous one if this one is appended to it. Otherwise the
+    /// previous file is synced, so this may block.
     pub(crate) fn begin(&mut self, file: &TransferFile) -> Result<(), TransferProblem> {
         if file.append
             && self
@@ -118,17 +118,17 @@ impl OutputFiles {
         Ok(())
     }
 
-    /// More of the file that was begun last.
+    /// Appends data to the current output file.
     pub(crate) fn write(&mut self, piece: &[u8]) -> Result<(), TransferProblem> {
         let Some((file, open)) = &mut self.open else {
             return Ok(());
         };
-        // Root would write beyond the owner's quota.
+        // Write as the owner, because root would bypass the owner's quota.
         act_as(self.access.user_for(&file.to), || open.write_all(piece))
             .map_err(|error| unwritable(file, &error))
     }
 
-    /// Puts the last file on disk and gives all of them their names.
+    /// Syncs the last file and renames all files to their destinations.
     pub(crate) fn settle(mut self) -> Result<(), TransferProblem> {
         self.finish_file()?;
         let mut touched = BTreeMap::new();
@@ -145,13 +145,15 @@ impl OutputFiles {
             );
         }
         for (folder, mode) in self.folders.iter().rev() {
-            // The files are there; a folder whose disk knows no permissions is no reason to hold.
+            // The files are in place. A file system without permissions is no reason to hold the
+            // job.
             let _ = act_as(self.access.user_for(folder), || {
                 fs::set_permissions(folder, Permissions::from_mode(*mode))
             });
         }
         for (folder, user) in touched {
-            // Not every network disk can do this to a folder, and the files themselves are there.
+            // Not every network file system can sync a directory, and the files themselves are
+            // synced.
             let _ =
                 owner::open(user, folder, OFlags::DIRECTORY).and_then(|folder| folder.sync_all());
         }
@@ -168,10 +170,10 @@ impl OutputFiles {
             }),
             None => Ok(()),
         };
-        // A network disk tells here that it has no room.
+        // A network file system reports a lack of space only here.
         let done = done.and_then(|()| open.sync_all());
         match done {
-            // A pipe or a device has no disk.
+            // A pipe or a device cannot be synced.
             Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(()),
             other => other.map_err(|error| unwritable(&file, &error)),
         }
@@ -200,25 +202,26 @@ impl OutputFiles {
                     let _ = fs::remove_file(&path);
                     return Err(error);
                 }
-                // Whose folder may not be written to may still be written itself.
+                // A file in an unwritable directory may still be writable itself.
                 Err(_) => {
                     let _ = fs::remove_file(&path);
                 }
             }
         }
-        // Devices, pipes, and files that have other names or owners stay what they are.
+        // Devices, pipes, and files with other hard links or owners are written in place.
         let open = owner::open(None, &place, OFlags::WRONLY | OFlags::TRUNC)?;
-        // A pipe has a reader by now, who may be slow.
+        // A pipe has a reader by now, which may be slow, so switch to blocking writes.
         rustix::fs::fcntl_setfl(&open, OFlags::empty())?;
         Ok(open)
     }
 }
 
-/// Makes a file that can take the place of `there`.
+/// Creates a temporary file that can replace `there`.
 fn open_beside(path: &Path, there: Option<&fs::Metadata>, keep_mode: bool) -> io::Result<File> {
-    // Left by a try that was cut off.
+    // An interrupted attempt may have left it.
     let _ = fs::remove_file(path);
-    // What may be private is so from the beginning; a link that somebody put here is no file.
+    // A file that may be private is created private. `create_new` rejects a symlink that was
+    // planted here.
     let is_open = keep_mode && there.is_none();
     let mode = if is_open { 0o666 } else { 0o600 };
     let file = OpenOptions::new()
@@ -238,7 +241,7 @@ fn open_beside(path: &Path, there: Option<&fs::Metadata>, keep_mode: bool) -> io
     Ok(file)
 }
 
-/// The file that a path leads to, there or not.
+/// Resolves the symlinks at the end of a path, whether or not the target exists.
 fn behind_links(path: &Path) -> PathBuf {
     const LINKS_MAX: usize = 40;
     let mut path = path.to_owned();
@@ -251,7 +254,8 @@ fn behind_links(path: &Path) -> PathBuf {
     path
 }
 
-/// Makes an empty file, or empties the one that is there: nothing can be lost on the way.
+/// Creates an empty file or truncates the existing one. It needs no temporary file, because no data
+/// can be lost.
 pub(crate) fn make_empty(file: &TransferFile, access: &Access) -> Result<(), TransferProblem> {
     let flags = OFlags::WRONLY
         | OFlags::CREATE
@@ -266,8 +270,8 @@ pub(crate) fn make_empty(file: &TransferFile, access: &Access) -> Result<(), Tra
     opened.map(drop).map_err(|error| unwritable(file, &error))
 }
 
-/// Does something to a path with the rights that count there. In the queue's own folder nobody else makes
-/// the folders on the way.
+/// Runs `work` on a path as the appropriate user. Inside the spool it first creates the parent
+/// directories, because nothing else does.
 fn touch<T>(access: &Access, path: &str, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     if let Some(around) = Path::new(path).parent().filter(|_| access.keeps(path)) {
         super::kept::make(around)?;
@@ -283,7 +287,7 @@ fn number(error: &io::Error) -> u32 {
 }
 
 fn unwritable(file: &TransferFile, error: &io::Error) -> TransferProblem {
-    // A folder that is gone is the telling fact, rather than the file in it.
+    // If the directory is missing, report the directory rather than the file in it.
     let folder = Path::new(&file.to).parent();
     let path = match folder {
         Some(folder) if error.kind() == ErrorKind::NotFound && !folder.is_dir() => {
@@ -337,7 +341,7 @@ mod tests {
             output.write(b"new")?;
             output.settle()
         };
-        // The device takes nothing, as a network disk over its quota.
+        // The device accepts no data, like a network file system over its quota.
         let full = write(Path::new("/dev/full")).unwrap_err();
         assert!(
             matches!(full, TransferProblem::Write { errno: 28, .. }),

@@ -1,4 +1,4 @@
-//! Where jobs will write on this machine, looked at before there is anything to write.
+//! Checks at submission the local paths that jobs will write.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -24,7 +24,7 @@ pub(super) enum OutputPathError {
     ActAsOwner(io::Error),
 }
 
-/// Refuses what cannot be written with the rights of the jobs' owner.
+/// Rejects paths that the jobs' owner cannot write.
 pub(super) fn check(cluster: &ClusterSubmission) -> Result<(), OutputPathError> {
     let template = &cluster.template;
     if template.spool.is_some() {
@@ -33,7 +33,7 @@ pub(super) fn check(cluster: &ClusterSubmission) -> Result<(), OutputPathError> 
     let changes = cluster.procs.iter().filter_map(|run| run.changes.as_ref());
     let patterns = cluster.tables.iter().flat_map(|table| &table.patterns);
     let specs = std::iter::once(template).chain(changes).chain(patterns);
-    // What is not absolute is refused by the queue. A path with marks is checked when its job runs.
+    // The queue rejects relative paths. A path with placeholders is checked when its job runs.
     let absolute = |path: &&String| path.starts_with('/') && !path.contains(crate::table::MARK);
     let logs = specs
         .clone()
@@ -55,7 +55,7 @@ pub(super) fn check(cluster: &ClusterSubmission) -> Result<(), OutputPathError> 
     owner::act_as(template.user.as_ref(), look).map_err(OutputPathError::ActAsOwner)?
 }
 
-/// Whether `path` has a folder to lie in, and is none itself.
+/// Checks that the parent directory of `path` exists and that `path` is not a directory.
 fn check_place(path: &Path) -> Result<(), OutputPathError> {
     if path.is_dir() {
         return Err(OutputPathError::IsDirectory {

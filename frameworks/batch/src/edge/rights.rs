@@ -1,11 +1,13 @@
-//! Who may do what to which jobs.
+//! Access control for jobs.
 //!
-//! Whoever runs things in the framework's role may submit, and does what he likes to his own jobs;
-//! those of others are for whoever operates the role. A submitter needs the rights of the Unix user as whom
-//! his files are read and written: his own, or that of this process.
+//! A caller with permission to run in the framework's role may submit jobs and act on their own.
+//! Acting on other users' jobs requires permission to operate the role. A submitter also needs
+//! permission for the Unix user as whom the job's files are accessed: their own, or that of this
+//! process.
 //!
-//! In the clear nobody can prove who he is. Commands say it, and a queue that runs jobs as their owners
-//! holds them to it: that keeps people from each other's jobs by mistake, not by force.
+//! Without authentication, no caller can prove its identity. Commands state the Unix user, and a
+//! queue that runs jobs as their owners enforces that claim. This prevents mistakes with other
+//! users' jobs, but not attacks.
 
 use std::sync::Arc;
 
@@ -17,32 +19,33 @@ use crate::core::Refusal;
 use crate::core::job::JobKey;
 use crate::owner;
 
-/// The metadata in which a command names the Unix user who calls it.
+/// The metadata key in which a command states the calling Unix user.
 pub const USER_HEADER: &str = "allot-user-bin";
 
-/// What rights are about in this queue.
+/// The access control settings of this queue.
 #[derive(Debug)]
 pub(crate) struct Rules {
-    /// In which offers are taken.
+    /// The role in which the framework receives offers.
     pub(crate) role: String,
-    /// `/NAME`: rights there let people use a queue of owners and nothing else of its role.
+    /// `/NAME`: permissions on this path allow the use of a queue that runs jobs as their owners,
+    /// and of nothing else in its role.
     pub(crate) path: String,
-    /// As whom this process works.
+    /// The Unix user of this process.
     pub(crate) user: String,
     /// Jobs run as their owners.
     pub(crate) as_owners: bool,
 }
 
-/// Somebody who asks something of the queue.
+/// The caller of a request to the queue.
 #[derive(Debug, Clone)]
 pub(crate) struct Asker {
     caller: Caller,
-    /// The Unix user that he says he is.
+    /// The Unix user that the caller claims to be.
     claimed: Option<String>,
     rules: Arc<Rules>,
 }
 
-/// Which owner's jobs somebody may touch; `None`: everybody's.
+/// The owner whose jobs a caller may act on. `None` means all owners.
 pub(crate) type Owner = Option<String>;
 
 fn denied(caller: &Caller, why: &Denied) -> Status {
@@ -53,13 +56,13 @@ fn denied(caller: &Caller, why: &Denied) -> Status {
     }
 }
 
-/// Whoever sent a request.
+/// Authenticates the caller of a request.
 ///
 /// # Errors
-/// What he shows is worth nothing.
+/// The caller's credentials are invalid.
 pub(crate) async fn asker<T>(request: &Request<T>, rules: &Arc<Rules>) -> Result<Asker, Status> {
     let door = request.extensions().get::<AuthContext>().cloned();
-    // In front of every request somebody puts one there.
+    // Middleware adds an `AuthContext` to every request.
     let door =
         door.ok_or_else(|| Status::internal("the request was not authenticated; this is a bug"))?;
     let claimed = request
@@ -80,7 +83,7 @@ pub(crate) fn about<T>(request: &Request<T>, object: impl FnOnce(&T) -> String) 
     }
 }
 
-/// `job 3, 4.1`, for [`about`].
+/// Describes a selection for [`about`], for example `job 3, 4.1`.
 pub(crate) fn selected(selection: &JobSelection) -> String {
     if selection.all() {
         return "all jobs".to_owned();
@@ -95,7 +98,7 @@ pub(crate) fn selected(selection: &JobSelection) -> String {
 }
 
 impl Asker {
-    /// A caller who names no Unix user.
+    /// A caller that claims no Unix user.
     pub(crate) fn of(caller: Caller, rules: &Arc<Rules>) -> Self {
         Self {
             caller,
@@ -156,7 +159,7 @@ impl Asker {
             .map_err(|why| denied(&self.caller, &why))
     }
 
-    /// What he has proved to be called, or in the clear what he says.
+    /// The caller's authenticated name, or without authentication the claimed name.
     pub(crate) fn name(&self) -> Option<&str> {
         if self.caller.is_limited() {
             self.caller.name()
@@ -165,8 +168,8 @@ impl Asker {
         }
     }
 
-    /// Whether he may submit; the jobs are his and run as him, whatever the submission says. Accounts are
-    /// looked up, which may take a while.
+    /// Authorizes a submission and sets the jobs' owner and Unix user from the caller, overriding
+    /// the request. It looks up accounts, which may block.
     pub(crate) fn submits(&self, request: &mut SubmitJobsRequest) -> Result<(), Status> {
         self.may(Right::Run)?;
         let own = self.name().filter(|_| self.may(Right::Operate).is_err());
@@ -188,7 +191,7 @@ impl Asker {
         Ok(())
     }
 
-    /// As whom he may have the jobs of this owner run.
+    /// The Unix user as whom this owner's jobs run, if the caller may use that user.
     fn user_for(&self, owner: &str) -> Result<Option<JobUser>, Status> {
         let found = if self.rules.as_owners {
             owner::find(owner)
@@ -221,7 +224,8 @@ impl Asker {
         Ok(user)
     }
 
-    /// The folder of the files that he spools under a name; nobody else can name it.
+    /// The directory for the files that the caller spools under `name`. No other caller can address
+    /// it.
     pub(crate) fn spool(&self, name: &str) -> Result<String, Status> {
         if !(1..=64).contains(&name.len()) || !name.chars().all(|c| c.is_ascii_alphanumeric()) {
             return Err(Status::invalid_argument(
@@ -236,8 +240,8 @@ impl Asker {
         Ok(format!("{name}-{}", whose.collect::<String>()))
     }
 
-    /// Whether he is this owner himself: a job's files go to the paths that its submitter chose, which
-    /// nobody else should have written with his rights.
+    /// Checks that the caller is this owner. A job's output goes to paths that its submitter chose,
+    /// so no other user should write them with their own permissions.
     pub(crate) fn is(&self, owner: &str) -> Result<(), Status> {
         self.touches(owner)?;
         if [self.name(), self.claimed.as_deref()].contains(&Some(owner)) {
@@ -248,14 +252,15 @@ impl Asker {
         )))
     }
 
-    /// Whose jobs he may change.
+    /// The owner whose jobs the caller may change.
     pub(crate) fn changes(&self) -> Result<Owner, Status> {
         self.may(Right::Run)?;
         let is_limited = self.may(Right::Operate).is_err();
         Ok(is_limited.then(|| self.name().unwrap_or_default().to_owned()))
     }
 
-    /// Leaves of whole descriptions what he may see: the environment is for those who may act on a job.
+    /// Removes the parts of job descriptions that the caller may not see. Only callers that may act
+    /// on a job see its environment.
     pub(crate) fn shorten(&self, jobs: &mut [JobView], whole: bool) {
         for job in jobs {
             if !whole {
@@ -270,7 +275,7 @@ impl Asker {
         }
     }
 
-    /// Whether he may do something to the jobs of this owner.
+    /// Checks that the caller may act on the jobs of this owner.
     pub(crate) fn touches(&self, owner: &str) -> Result<(), Status> {
         match self.changes()? {
             Some(own) if own != owner => self.may(Right::Operate),
@@ -279,10 +284,11 @@ impl Asker {
     }
 }
 
-/// What is left of a selection for somebody with these clusters, beside those of others: `all` means all of his own.
+/// Restricts a selection to the caller's `own` clusters, given the clusters of `others`. `all`
+/// means all of the caller's own.
 ///
 /// # Errors
-/// It names a cluster of somebody else.
+/// The selection names another user's cluster.
 pub(crate) fn own(
     selection: JobSelection,
     (own, others): (&[u32], &[u32]),
@@ -299,7 +305,7 @@ pub(crate) fn own(
     if named.any(|cluster| others.binary_search(&cluster).is_ok()) {
         asker.may(Right::Operate)?;
     }
-    // It could be another's by the time that it is acted on.
+    // An unknown cluster could belong to another user by the time of the action.
     let jobs = selection.jobs.iter().map(|job| job.cluster);
     let unknown = selection
         .clusters

@@ -1,4 +1,4 @@
-//! gRPC and HTTP: requests to the loop and answers back.
+//! The gRPC service: forwards requests to the event loop and returns its replies.
 
 use std::sync::{Arc, MutexGuard, PoisonError};
 
@@ -23,11 +23,11 @@ use crate::core::{Action, Answer, Core, Refusal, view};
 use crate::edge::spool::Spool;
 use crate::store::{Past, Reader, StoreError};
 
-/// The most jobs of one answer.
+/// The maximum number of jobs in one response.
 const PAGE_MAX: usize = 2000;
-/// How many turns' ends a slow waiter may lag behind.
+/// The number of events by which a slow waiter may lag behind.
 const WAIT_LAG_MAX: usize = 1024;
-/// The service.
+/// The state that request handlers share.
 #[derive(Clone)]
 pub(crate) struct Server {
     pub(crate) handle: Handle<Core>,
@@ -38,12 +38,12 @@ pub(crate) struct Server {
     pub(crate) waiters: Arc<std::sync::Mutex<Waiters>>,
     pub(crate) default_memory_mib: u64,
     pub(crate) rules: Arc<Rules>,
-    /// The folder of checkpoints and spooled files.
+    /// The directory of checkpoints and spooled files.
     pub(crate) kept: String,
     pub(crate) graphs: Arc<Mutex<Graphs>>,
 }
 
-/// Does what may take a while without blocking the runtime.
+/// Runs blocking work on a separate thread.
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Status> + Send + 'static,
 ) -> Result<T, Status> {
@@ -94,7 +94,7 @@ impl Server {
         view::past(past.key, &past.cluster, &past.end, self.default_memory_mib)
     }
 
-    /// A job, unfinished or not, and whether it is unfinished.
+    /// Finds a job in the queue or the history. Also returns whether it is unfinished.
     pub(super) async fn find(&self, key: JobKey) -> Result<(allot::JobView, bool), Status> {
         let show = move |core: &Core| {
             let mut view = core.show(key).or_else(|| core.preview(key));
@@ -113,7 +113,7 @@ impl Server {
         rights::asker(request, &self.rules).await
     }
 
-    /// The jobs that somebody means and may change.
+    /// Restricts a selection to the jobs that the caller may change.
     async fn own(&self, asker: &Asker, selection: JobSelection) -> Result<JobSelection, Status> {
         let Some(owner) = asker.changes()? else {
             return Ok(selection);

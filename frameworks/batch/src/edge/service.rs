@@ -1,4 +1,4 @@
-//! The queue as a [`Service`] of the SDK's runtime: its start, and its effects.
+//! The queue as a [`Service`] of the SDK's runtime: startup and the execution of effects.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -23,7 +23,7 @@ use crate::core::sharing::Sharing;
 use crate::core::{Answer, Core, Effect, Input, Settings, Transfer};
 use crate::store::Store;
 
-/// How `allot` ships this framework.
+/// Describes this framework to the `allot` binary.
 pub const DESCRIPTOR: Descriptor = Descriptor {
     name: Queue::NAME,
     about: "Run the batch framework, a durable job queue for HTCondor submit files\n\n\
@@ -55,9 +55,10 @@ pub fn start(config: Config) -> BoxFuture<'static, Result<Running, StartError>> 
             roles: vec![config.role.clone()],
             failover_timeout: FAILOVER_TIMEOUT,
             suppressed: true,
-            // Jobs may ask for GPUs, and allow revocable cores.
+            // Jobs may request GPUs and allow revocable cores.
             capabilities: [sdk::Capability::Gpus, sdk::Capability::Revocable].into(),
-            // A turn acknowledges and launches thousands of tasks without waiting for room.
+            // One turn can acknowledge and launch thousands of tasks without waiting for channel
+            // capacity.
             calls_max: 65_536,
             ..sdk::Config::default()
         };
@@ -86,7 +87,7 @@ pub(crate) struct Queue {
     config: Config,
 }
 
-/// What the effects of one term act on.
+/// The I/O state that effects act on during one leadership term.
 pub(crate) struct Edge {
     server: Server,
     transfers: Transfers,
@@ -302,7 +303,8 @@ impl Service for Queue {
 }
 
 impl Agents {
-    /// Keeps the id current under which sandboxes are read. A new id is followed by a call.
+    /// Updates the framework id that is used to read sandboxes. It is called for each call to the
+    /// master, since a call always follows a new id.
     fn follow(&self, framework: Option<&sdk::FrameworkId>) {
         let mut known = self
             .framework
@@ -314,8 +316,8 @@ impl Agents {
     }
 }
 
-/// `uid:gid` of a user of this machine, or the uid that was given instead of a name; `None`: there
-/// is none of that name.
+/// The `uid:gid` of a local user, or the uid if `user` is a number. `None` if there is no such
+/// user.
 fn numbers_of(user: &str) -> Option<String> {
     match accounts::by_name(user).ok().flatten() {
         Some(known) => Some(format!("{}:{}", known.uid, known.gid)),

@@ -1,7 +1,7 @@
-//! Input files for agents: each run gets addresses nobody can guess.
+//! Serves input files to agents. Each run gets unguessable URLs.
 //!
-//! A file goes as it is. A folder, and a file with permissions that HTTP cannot tell, goes as an
-//! archive that the agent unpacks; folders go so to agents on this machine, too.
+//! A file is sent as is. A directory, or a file with permissions that HTTP cannot convey, is sent
+//! as an archive that the agent extracts. Directories are sent that way to local agents too.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
@@ -20,12 +20,12 @@ use crate::core::kept::Access;
 use crate::core::{ARCHIVE, SPOOL_SCHEME};
 use crate::owner::{self, act_as};
 
-/// How much of an archive is sent at a time.
+/// The number of archive bytes that are sent at a time.
 const PIECE: usize = 64 * 1024;
-/// The deepest folders that are sent: links can make circles.
+/// The maximum directory depth that is sent, because symlinks can form cycles.
 const DEPTH_MAX: usize = 64;
 
-/// What may be fetched, by address.
+/// The input files that agents may fetch, by URL.
 #[derive(Debug)]
 pub(crate) struct Spool {
     url: String,
@@ -38,17 +38,18 @@ struct Granted {
     tokens: BTreeMap<TaskId, String>,
 }
 
-/// What an address stands for.
+/// The content behind a URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Item {
-    /// A file as it is.
+    /// A plain file.
     File(PathBuf),
-    /// An archive of a file or folder, under a name; `None`: of what is in the folder.
+    /// An archive of a file or directory under the given name. `None` archives the directory's
+    /// contents.
     Archive(PathBuf, Option<String>),
 }
 
 impl Spool {
-    /// Files are reached below `url`.
+    /// Creates an instance whose files are served below `url`.
     pub(crate) fn new(url: String) -> Self {
         Self {
             url,
@@ -56,7 +57,7 @@ impl Spool {
         }
     }
 
-    /// Writes addresses in the place of `spool://` in a launch.
+    /// Replaces the `spool://` URIs of a launch with fetchable URLs.
     pub(crate) fn grant(&self, call: &mut Call, access: impl Fn(&TaskId) -> Option<Access>) {
         let Call::Accept { tasks, .. } = call else {
             return;
@@ -96,7 +97,7 @@ impl Spool {
         }
     }
 
-    /// The run is over: its files cannot be fetched any more.
+    /// Revokes the URLs of a run that has ended.
     pub(crate) fn revoke(&self, task: &TaskId) {
         if let Ok(mut granted) = self.granted.lock()
             && let Some(token) = granted.tokens.remove(task)
@@ -105,7 +106,7 @@ impl Spool {
         }
     }
 
-    /// What is behind an address, and with whose rights it is read.
+    /// The content behind a URL, and the user as whom it is read.
     pub(crate) fn find(&self, token: &str, at: &str) -> Option<(Item, Option<JobUser>)> {
         let at: usize = at.strip_suffix(".tar").unwrap_or(at).parse().ok()?;
         let granted = self.granted.lock().ok()?;
@@ -113,7 +114,7 @@ impl Spool {
     }
 }
 
-/// How an input travels; `None`: the agent copies it by itself.
+/// Determines how an input is served. `None` if the agent fetches it by itself.
 fn item(uri: &mut Uri) -> Option<Item> {
     let spooled = uri.value.strip_prefix(SPOOL_SCHEME);
     let path = spooled.unwrap_or(&uri.value);
@@ -135,7 +136,7 @@ fn item(uri: &mut Uri) -> Option<Item> {
     Some(Item::Archive(PathBuf::from(path), name))
 }
 
-/// Sends an archive piece by piece; blocks while nobody takes them.
+/// Sends an archive in chunks. Blocks while the receiver does not read.
 pub(crate) fn send_archive(
     user: Option<&JobUser>,
     path: &Path,
@@ -148,12 +149,12 @@ pub(crate) fn send_archive(
         .and_then(|()| archive.into_inner())
         .and_then(|mut pieces| pieces.flush());
     if let Err(error) = written {
-        // The agent sees a broken answer and says so.
+        // The agent receives a truncated response and reports the failure.
         let _gone = out.blocking_send(Err(error));
     }
 }
 
-/// Adds a file, or a folder with all that is in it; links are followed, as in HTCondor.
+/// Adds a file, or a directory with its contents. Symlinks are followed, as in HTCondor.
 fn add<W: io::Write>(
     archive: &mut tar::Builder<W>,
     user: Option<&JobUser>,
@@ -188,7 +189,7 @@ fn add<W: io::Write>(
             .unwrap_or_else(|| Path::new(""))
             .join(entry.file_name());
         match add(archive, user, &entry.path(), Some(&below), depth + 1) {
-            // A link that leads nowhere is nothing to send.
+            // Skip dangling symlinks.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             added => added?,
         }
@@ -245,7 +246,7 @@ mod tests {
         let named = |name: &str| Some(name.to_owned());
         let packed = Item::Archive(secret.clone(), named("c"));
         assert_eq!(item(&mut uri(away(&secret), "c")), Some(packed));
-        // The agent on this machine copies files by itself, but no folders.
+        // A local agent copies files by itself, but not directories.
         assert_eq!(item(&mut uri(tool.display().to_string(), "b")), None);
         let here = folder.path().display().to_string();
         let whole = Item::Archive(here.clone().into(), named("f"));

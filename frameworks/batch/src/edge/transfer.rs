@@ -1,7 +1,8 @@
-//! The transfer of output: from the sandboxes of agents into the files that jobs name.
+//! Transfers output from the sandboxes on agents to the files that jobs name.
 //!
-//! Empty files, the common case, are made many at a time without asking any agent. An agent that is
-//! away is waited for, wherever it comes back; when the master gives it up, the queue does, too.
+//! Empty files, the common case, are created in batches without contacting any agent. A transfer
+//! waits for a disconnected agent, even if it returns at another address, and gives up when the
+//! master declares the agent lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -23,10 +24,10 @@ use crate::core::checkpoints::FILES;
 use crate::core::outcome::{self, Wanted, What};
 use crate::core::{Core, Input, Transfer, TransferFile, TransferProblem, plugins};
 
-/// The output of how many runs is transferred at a time.
+/// The maximum number of runs whose output is transferred concurrently.
 const PARALLEL: usize = 16;
-/// How often a file is read on from where it broke off, with growing pauses of 0.1 s to 1.6 s,
-/// before the whole run is tried again.
+/// The number of attempts to read a file, each resuming where the last one stopped, with a backoff
+/// from 0.1 s to 1.6 s. After that the whole transfer is retried.
 const ATTEMPTS: u32 = 6;
 /// The delays between attempts to transfer a run's output.
 const RUN_RETRY: ExponentialBackoff =
@@ -34,13 +35,15 @@ const RUN_RETRY: ExponentialBackoff =
 /// The delays between attempts to resume reading a file.
 const FILE_RETRY: ExponentialBackoff =
     ExponentialBackoff::new(Duration::from_millis(100), Duration::from_millis(1600));
-/// How long an agent may be out of reach. One that the master hears will not be reached any more:
-/// its address is wrong, or a firewall is between them. One that the master does not hear is lost.
+/// How long an agent may be unreachable.
+///
+/// After that, an agent that is connected to the master is assumed to have a wrong address or to be
+/// behind a firewall. An agent that is not connected to the master is considered lost.
 const PATIENCE: Duration = Duration::from_secs(600);
-/// The deepest folders that are followed.
+/// The maximum directory depth that is transferred.
 const DEPTH_MAX: usize = 64;
 
-/// Where sandboxes are found, and as whom.
+/// The clients and the framework id that are needed to read sandboxes.
 #[derive(Debug, Clone)]
 pub(crate) struct Agents {
     pub(crate) sandboxes: Sandboxes,
@@ -48,7 +51,7 @@ pub(crate) struct Agents {
     pub(crate) framework: Arc<Mutex<Option<FrameworkId>>>,
 }
 
-/// The runs whose output is under way.
+/// The output transfers in progress.
 #[derive(Debug)]
 pub(crate) struct Transfers {
     agents: Agents,
@@ -70,7 +73,7 @@ impl Transfers {
         }
     }
 
-    /// Begins to transfer the output of runs.
+    /// Starts the output transfers of runs.
     pub(crate) fn start(&mut self, orders: Vec<Transfer>) {
         while self.tasks.try_join_next().is_some() {}
         let empty = |order: &Transfer| {
@@ -106,7 +109,7 @@ impl Transfers {
         }
     }
 
-    /// Nobody waits for the output of this run any more.
+    /// Aborts the transfer of a run whose output is no longer needed.
     pub(crate) fn forget(&mut self, task: &TaskId) {
         if let Some(under_way) = self.under_way.remove(task) {
             under_way.abort();
@@ -114,7 +117,7 @@ impl Transfers {
     }
 }
 
-/// Why the output of a run is not here yet.
+/// The failure of one transfer attempt, either local or at the agent.
 enum Trouble {
     Here(TransferProblem),
     There(String, SandboxesError),
@@ -126,7 +129,8 @@ impl From<TransferProblem> for Trouble {
     }
 }
 
-/// Tries until the output of the run is here, or never will be. Whoever waits holds nobody else up.
+/// Retries until the run's output is transferred or the failure is permanent. A transfer releases
+/// its slot while it backs off.
 async fn patiently(
     order: &Transfer,
     agents: &Agents,
@@ -161,7 +165,8 @@ async fn patiently(
                     return Err(TransferProblem::Fetch { name, error });
                 }
                 Ok(_) => return Err(TransferProblem::Gone(error)),
-                // Agents have time to come back once there is a master that they can come back to.
+                // No master is reachable. Restart the timeout, so that agents have time to
+                // reregister once there is one.
                 Err(_) => waited = Duration::from_millis(1),
             }
         }
@@ -174,7 +179,7 @@ async fn patiently(
     }
 }
 
-/// Transfers all output of a run; the names of files that were to come and are not there.
+/// Transfers all output of a run. Returns the names of expected files that do not exist.
 async fn transfer(order: &Transfer, agents: &Agents) -> Result<Vec<String>, Trouble> {
     let framework = agents.framework.lock().ok().and_then(|id| id.clone());
     let Some(framework) = framework else {
@@ -212,7 +217,8 @@ async fn transfer(order: &Transfer, agents: &Agents) -> Result<Vec<String>, Trou
                     }
                 }
                 if let Some(resumed) = &order.resumed {
-                    // What earlier runs made is no input, though this run left it as it was.
+                    // Files that earlier runs created count as output, even if this run did not
+                    // change them.
                     let (made, changed) = (
                         Path::new(resumed).join(FILES),
                         cargo
@@ -245,7 +251,7 @@ async fn transfer(order: &Transfer, agents: &Agents) -> Result<Vec<String>, Trou
         wanted.remap(&mut cargo.files);
         wanted.remap(&mut cargo.folders);
     }
-    // Plugins took care of URLs.
+    // Plugins have already uploaded the files with URL destinations.
     cargo.files.retain(|file| file.to.starts_with('/'));
     cargo.folders.retain(|folder| folder.to.starts_with('/'));
     let mut output = OutputFiles::new(order.task.as_str(), order.access.clone());
@@ -269,7 +275,7 @@ async fn transfer(order: &Transfer, agents: &Agents) -> Result<Vec<String>, Trou
             .filter(|_| file.standard)
             .map(|folder| Path::new(folder).join(&file.name))
             .filter(|earlier| earlier.exists());
-        // Another thread, because the file before is put on disk first.
+        // Use a blocking thread, because the previous file is synced first.
         let begun = file.clone();
         output = on_disk(move || {
             output.begin(&begun)?;
@@ -287,7 +293,7 @@ async fn transfer(order: &Transfer, agents: &Agents) -> Result<Vec<String>, Trou
     failed.map_or(Ok(cargo.missing), |problem| Err(problem.into()))
 }
 
-/// What is transferred of a run.
+/// The files and directories to transfer from a run.
 #[derive(Debug, Default)]
 struct Cargo {
     files: Vec<TransferFile>,
@@ -311,7 +317,7 @@ async fn on_disk<T: Send + 'static>(
 ) -> Result<T, Trouble> {
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => Ok(done?),
-        // The process is ending.
+        // The process is shutting down.
         Err(_) => std::future::pending().await,
     }
 }
@@ -328,7 +334,7 @@ impl Sandbox<'_> {
         let Transfer { agent, task, .. } = self.order;
         let listed = self.sandboxes.list(agent, &self.framework, task, path);
         listed.await.map_err(|error| match error {
-            // Its agent was cleaned up.
+            // The agent has deleted the sandbox.
             SandboxesError::NotFound(error) if path.is_empty() => {
                 Trouble::Here(TransferProblem::Gone(error))
             }
@@ -336,7 +342,7 @@ impl Sandbox<'_> {
         })
     }
 
-    /// Whether a name leads to a regular file within the sandbox.
+    /// Whether a name resolves to a regular file within the sandbox.
     async fn has_file(&self, name: &str) -> Result<bool, Trouble> {
         let Transfer { agent, task, .. } = self.order;
         let nothing = Window {
@@ -354,7 +360,7 @@ impl Sandbox<'_> {
         }
     }
 
-    /// What a plugin says that failed.
+    /// Reads the error of a failed plugin, if there is one.
     async fn plugin_error(&self) -> Result<Option<TransferProblem>, Trouble> {
         const SAID_MAX: usize = 1000;
         if !self.order.has_plugins {
@@ -379,7 +385,7 @@ impl Sandbox<'_> {
         }))
     }
 
-    /// Looks for a file or folder that was named.
+    /// Looks up an explicitly named file or directory.
     async fn find(&self, name: &str, wanted: &Wanted, cargo: &mut Cargo) -> Result<(), Trouble> {
         let path = name.trim_end_matches('/');
         let (parent, last) = path.rsplit_once('/').unwrap_or(("", path));
@@ -413,7 +419,7 @@ impl Sandbox<'_> {
         self.walk(path, to, cargo).await
     }
 
-    /// All that is below a folder.
+    /// Collects everything below a directory.
     async fn walk(&self, path: &str, into: String, cargo: &mut Cargo) -> Result<(), Trouble> {
         let mut open = vec![(path.to_owned(), into, 0)];
         while let Some((path, into, depth)) = open.pop() {
@@ -438,7 +444,7 @@ impl Sandbox<'_> {
         Ok(())
     }
 
-    /// Reads a file, and on from where it broke off.
+    /// Reads a file, resuming at the last offset after an interruption.
     async fn read(
         &self,
         file: &TransferFile,
@@ -463,7 +469,8 @@ impl Sandbox<'_> {
             let error = match reading.await {
                 Ok(mut pieces) => loop {
                     match pieces.next().await {
-                        // Pieces are a few dozen KiB into the page cache: not worth a thread each.
+                        // Chunks of a few dozen KiB only go to the page cache, so they do not need
+                        // a blocking thread.
                         Some(Ok(piece)) => {
                             take(&piece)?;
                             offset += piece.len() as u64;
@@ -480,7 +487,7 @@ impl Sandbox<'_> {
                     pause = FILE_RETRY.after(pause);
                     attempt += 1;
                 }
-                // The job did away with its own output, or the whole sandbox is gone.
+                // The job deleted its own output, or the whole sandbox is gone.
                 SandboxesError::NotFound(_) if file.standard => {
                     return self.list("").await.map(drop);
                 }

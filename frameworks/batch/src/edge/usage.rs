@@ -1,4 +1,4 @@
-//! Asks agents what long runs use.
+//! Polls agents for the resource usage of long runs.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -16,11 +16,11 @@ use allotment_framework_sdk::runtime;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// How many requests are under way at a time.
+/// The maximum number of concurrent requests.
 const PARALLEL: usize = 64;
 const ANSWER_MAX: usize = 1024 * 1024;
 
-/// An agent's answer to `GET /usage/FRAMEWORK/TASK/history`.
+/// An agent's response to `GET /usage/FRAMEWORK/TASK/history`.
 #[derive(Deserialize)]
 struct History {
     samples: Vec<Reading>,
@@ -53,7 +53,7 @@ async fn measure(
 }
 
 impl Server {
-    /// Measures the runs that are due. A run without an answer is tried again in the next round.
+    /// Measures the runs that are due. A run without a response is retried in the next round.
     pub(crate) async fn keep_measuring(&self, credentials: &Credentials) -> Infallible {
         let agents = &Pool::new(credentials.dial(Kind::Agent).within(TIMEOUT));
         loop {

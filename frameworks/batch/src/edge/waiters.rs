@@ -9,18 +9,18 @@ use tonic::Status;
 use crate::core::job::JobKey;
 use crate::core::{Core, Ended};
 
-/// The most jobs in one event, which must fit in a message.
+/// The maximum number of jobs in one event, which must fit in a message.
 const EVENT_MAX: usize = 50_000;
 
-/// What of a selection is in the queue.
+/// The part of a selection that is in the queue.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
-    /// Jobs that are meant, and those of them that have ended (and failed) already; of clusters
-    /// with unfinished jobs only.
+    /// The number of selected jobs, and of those that have already ended or failed. Only clusters
+    /// with unfinished jobs are counted.
     pub(crate) total: u32,
     pub(crate) ended: u32,
     pub(crate) failed: u32,
-    /// Clusters and jobs that are not in the queue: to be looked for in the history.
+    /// The clusters and jobs that are not in the queue and must be looked up in the history.
     pub(crate) clusters: Vec<u32>,
     pub(crate) jobs: Vec<JobKey>,
 }
@@ -32,7 +32,7 @@ struct Waiter {
     events: mpsc::Sender<Result<WaitJobsEvent, Status>>,
 }
 
-/// All that wait.
+/// All waiting callers.
 #[derive(Debug, Default)]
 pub(crate) struct Waiters(Vec<Waiter>);
 
@@ -118,8 +118,8 @@ impl Waiters {
         }
     }
 
-    /// Sends what one turn brought. A reader whose channel is full loses its place: dropping the
-    /// channel ends its stream, and the server says why.
+    /// Sends the events of one turn. A waiter whose channel is full is dropped, which ends its
+    /// stream, and the server reports why.
     pub(crate) fn flush(&mut self) {
         self.0.retain_mut(|waiter| {
             if waiter.pending.is_empty() {

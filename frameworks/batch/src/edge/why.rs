@@ -1,4 +1,4 @@
-//! Why a job stands as it does, in sentences.
+//! Explains in sentences why a job is in its current state.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -13,36 +13,36 @@ use allotment_types::{Fixed, Resources};
 use crate::core::job::{JobKey, State};
 use crate::core::{Core, machine, scalar};
 
-/// What the queue knows.
+/// The queue's data about a job that the explanation needs.
 #[derive(Debug)]
 pub(crate) struct Facts {
     asks: Resources,
-    /// How many ports of an agent it wants beside that.
+    /// The number of host ports that it requests in addition.
     ports: u64,
-    /// Which machines will do.
+    /// Its machine requirements.
     wants: Option<Ad>,
-    /// Of what jobs share too little is left: its name, and how much there is.
+    /// An exhausted concurrency limit: its name and capacity.
     short: Option<(String, u64)>,
-    /// How many go before it, when it is idle.
+    /// The number of jobs ahead of it, if it is idle.
     ahead: Option<usize>,
     connected: bool,
     /// Its run has ended, and its output is being transferred.
     ended: bool,
-    /// Its run was told to stop.
+    /// Its run is being evicted.
     is_evicted: bool,
-    /// How many nodes it has, when it is a parallel job.
+    /// The number of nodes, if it is a parallel job.
     nodes: u64,
-    /// The parallel job for which offers are held, and of how many agents.
+    /// The parallel job for which offers are held, and the number of agents that they come from.
     gathers: Option<(JobKey, usize)>,
-    /// Its accounting group has no room for it.
+    /// Running it would exceed its accounting group's quota.
     is_over_quota: bool,
     /// How many agents leave before its declared run time has passed.
     n_leaving: usize,
     /// How many agents and pools serve only another user.
     n_refusing: usize,
-    /// The master's advice then has their decision.
+    /// Whether the cluster has agent pools. The master's advice then includes their decision.
     has_pools: bool,
-    /// What the master says.
+    /// The master's reason for the wait.
     reason: Option<allotment_framework_sdk::plan::WaitReason>,
     surroundings: Surroundings,
 }
@@ -104,7 +104,7 @@ impl Facts {
                         format!("its run {place} is being stopped: {reason}"),
                         "it becomes idle when that run has exited".to_owned(),
                     ]),
-                    // Only what has not begun waits for anything.
+                    // A running job has a reason only before it has started.
                     Some(reason) => lines.extend([
                         format!("it is waiting for its agent: {reason}"),
                         format!("it will run {place}"),
@@ -192,7 +192,7 @@ impl Facts {
         lines
     }
 
-    /// What the job asks, and what the agent that comes nearest lacks.
+    /// Describes the job's request and what the closest-fitting agent is missing.
     fn nearest(&self, agents: &[Agent]) -> Vec<String> {
         let asks = &self.asks;
         let mut active: Vec<&Agent> = agents.iter().filter(|agent| agent.active).collect();
@@ -225,7 +225,7 @@ impl Facts {
         self.among(&active)
     }
 
-    /// The same, among agents that will do.
+    /// Describes the closest fit among the agents that meet the job's requirements.
     fn among(&self, active: &[&Agent]) -> Vec<String> {
         let asks = &self.asks;
         let n_ports = |agent: &&&Agent| agent.total.ports().count();
@@ -358,7 +358,7 @@ fn wanted<'a>(wants: &Ad, agents: &[&'a Agent], surroundings: &Surroundings) -> 
     agents.iter().filter(will_do).copied().collect()
 }
 
-/// On how many agents each condition holds, the rarest first, and what would have to change.
+/// Describes how many agents meet each condition, the rarest first, and what would have to change.
 fn conditions(wants: &Ad, agents: &[&Agent], surroundings: &Surroundings) -> Vec<String> {
     let n = agents.len();
     let machines: Vec<Ad> = agents.iter().map(|agent| described(agent)).collect();
@@ -401,7 +401,7 @@ fn conditions(wants: &Ad, agents: &[&Agent], surroundings: &Surroundings) -> Vec
     lines
 }
 
-/// What machines say under a name.
+/// Summarizes the values of an attribute across machines.
 fn values(name: &str, machines: &[Ad]) -> String {
     const SHOWN: usize = 5;
     let said: BTreeSet<String> = machines
@@ -425,7 +425,7 @@ fn values(name: &str, machines: &[Ad]) -> String {
     }
 }
 
-/// Why a job is not in the queue any more.
+/// Explains why a job is no longer in the queue.
 pub(crate) fn past(job: &JobView) -> String {
     let how = match (job.exit_code, job.exit_signal) {
         (_, Some(signal)) => format!("its last run was killed by signal {signal}"),

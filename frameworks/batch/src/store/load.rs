@@ -1,4 +1,4 @@
-//! The queue as it was left.
+//! Loads the persisted queue and checks its format version.
 
 use allotment_proto::allot::JobSpec;
 use allotment_types::FrameworkId;
@@ -10,30 +10,33 @@ use super::{
 };
 use crate::core::record::{Durable, Record, StoredCluster, StoredEnd, StoredJob, StoredRun};
 
-/// The latest that this version knows. It goes up whenever an earlier version would misread what a
-/// later one wrote; fields that are added to records are no reason, unless leaving them out changes
-/// what runs.
+/// The latest format that this version supports.
+///
+/// It is incremented whenever an earlier version would misread what a later one wrote. New record
+/// fields do not require that, unless ignoring them changes what runs.
 pub(super) const FORMAT: u32 = 5;
-/// Versions up to this one know neither job tables, late materialization and Java jobs, nor runs that
-/// write their output themselves, which they would overwrite.
+/// Versions up to this format do not support job tables, late materialization or Java jobs, and
+/// would overwrite the output of runs that write it directly.
 const FORMAT_OWNERS: u32 = 4;
-/// What a queue begins with and keeps until a job in a container comes: versions that know no
-/// containers would run that among the processes of the agent's machine.
+/// The initial format, kept until the first container job. Versions without container support would
+/// run such a job directly on the agent's host.
 pub(super) const FORMAT_PLAIN: u32 = 1;
-/// Versions that know containers, but no policies, limits and GPUs, would run jobs without them.
+/// Versions with this format support containers, but would run jobs without their policies, limits
+/// and GPUs.
 const FORMAT_CONTAINERS: u32 = 2;
-/// Versions that know those would run a job as the queue's user, on one node, or without its files.
+/// Versions with this format support policies, limits and GPUs, but would run a job as the queue's
+/// user, on one node, or without its files.
 const FORMAT_POLICIES: u32 = 3;
-/// Where a queue says which format it has. One without is of format 1, from before there was a mark.
+/// The key of the queue's format version. A queue without it predates the key and has format 1.
 pub(super) const FORMAT_KEY: &str = "format";
 
-/// Begins the keys under which it stands who used how much.
+/// The key prefix of fair-share accounts.
 pub(super) const ACCOUNT: &str = "account/";
 
-/// Begins the keys of factories.
+/// The key prefix of factories.
 pub(super) const FACTORY: &str = "factory/";
 
-/// The format that a queue with this record has.
+/// The minimum format of a queue that contains this record.
 pub(super) fn format_of(record: &Record) -> u32 {
     let writes = |run: &StoredRun| run.direct.is_some_and(|it| it.output || it.error);
     match record {
@@ -75,13 +78,13 @@ fn format_of_cluster(cluster: &StoredCluster) -> u32 {
 }
 
 impl Store {
-    /// Before anything is written: a later version may have left other tables.
+    /// Checks the format before anything is written, because a later version may use other tables.
     pub(super) fn check_format(&self) -> Result<(), StoreError> {
         let read: Result<Option<u32>, redb::Error> = (|| {
             let txn = self.db.begin_read()?;
             let meta = match txn.open_table(META) {
                 Ok(meta) => meta,
-                // It is new.
+                // The database is new.
                 Err(TableError::TableDoesNotExist(_)) => return Ok(None),
                 Err(error) => return Err(error.into()),
             };

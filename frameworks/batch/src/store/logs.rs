@@ -1,4 +1,4 @@
-//! Event-log files: appended to behind the database, and made complete after a crash.
+//! Event log files: appended to after the database commit, and repaired after a crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, Metadata};
@@ -10,10 +10,10 @@ use rustix::fs::OFlags;
 
 use crate::owner;
 
-/// How many log files stay open.
+/// The maximum number of open log files.
 const OPEN_LOGS_MAX: usize = 64;
 
-/// Text on its way into a log file.
+/// Text that is waiting to be written to a log file.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct OutboxText {
     #[prost(string, tag = "1")]
@@ -23,13 +23,14 @@ pub(super) struct OutboxText {
     pub(super) offset: u64,
     #[prost(string, tag = "3")]
     pub(super) text: String,
-    /// With whose rights it is written.
+    /// The user as whom it is written.
     #[prost(message, optional, tag = "4")]
     pub(super) user: Option<JobUser>,
 }
 
 impl OutboxText {
-    /// Names its log. What was opened for one user is never written to for another.
+    /// The key of its log. It includes the user, so that a file opened for one user is never
+    /// written for another.
     pub(super) fn log(&self) -> String {
         self.user.as_ref().map_or_else(
             || self.path.clone(),
@@ -50,7 +51,7 @@ impl Logs {
         let path = &row.log();
         if !self.files.contains_key(path) {
             if self.files.len() >= OPEN_LOGS_MAX {
-                // What cannot be synced now is looked at again by its name.
+                // A file that cannot be synced now stays dirty and is checked again by name.
                 self.files.retain(|path, file| {
                     let synced = file.sync_data().is_ok();
                     if synced {
@@ -67,11 +68,11 @@ impl Logs {
             .ok_or_else(|| std::io::Error::other("the log was closed"))
     }
 
-    /// The length of the file now; 0 when it cannot be had, which appending will tell.
+    /// The file's current length, or 0 if it is unavailable. The append then reports the error.
     pub(super) fn length(&mut self, row: &OutboxText) -> u64 {
         let path = &row.log();
         let which = |found: Metadata| (found.dev(), found.ino());
-        // A log that was deleted or rotated is another file, also when its name is there again.
+        // A log that was deleted or rotated is a different file, even if its name exists again.
         let named = owner::act_as(row.user.as_ref(), || std::fs::metadata(&row.path))
             .ok()
             .map(which);
@@ -97,7 +98,7 @@ impl Logs {
         Ok(())
     }
 
-    /// Puts the files on disk; those with which that failed.
+    /// Syncs the files and returns those that failed.
     pub(super) fn sync(&mut self) -> BTreeSet<String> {
         let mut failed = BTreeSet::new();
         for path in std::mem::take(&mut self.dirty) {
@@ -114,7 +115,7 @@ impl Logs {
     }
 }
 
-/// Puts a text into its file, and on disk, unless it is there.
+/// Writes and syncs a text unless its file already contains it.
 pub(super) fn restore_text(row: &OutboxText) -> std::io::Result<()> {
     let mut file = owner::open(
         row.user.as_ref(),
@@ -131,7 +132,7 @@ pub(super) fn restore_text(row: &OutboxText) -> std::io::Result<()> {
             return Ok(());
         }
     }
-    // Torn, or somebody else wrote in between.
+    // The write was torn, or another process wrote in between.
     if length >= row.offset {
         file.seek(SeekFrom::Start(row.offset))?;
         let mut tail = Vec::new();

@@ -1,4 +1,4 @@
-//! The history as callers read it, beside the loop that writes.
+//! Reads the history concurrently with the event loop's writes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,9 +14,9 @@ use crate::core::view;
 /// A job of the history, with its cluster.
 #[derive(Debug, Clone)]
 pub struct Past {
-    /// Which.
+    /// The job's id.
     pub key: JobKey,
-    /// Its end.
+    /// Its history entry.
     pub end: StoredEnd,
     /// Its cluster.
     pub cluster: Arc<Cluster>,
@@ -24,11 +24,12 @@ pub struct Past {
 
 type Numbered = (u32, Arc<Cluster>);
 
-/// The reading side; cheap to clone.
+/// The read side of the queue's database. It is cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Reader {
     pub(super) db: Arc<Database>,
-    /// The latest cluster with job tables that was read. Indexing one takes too long for every call.
+    /// Caches the most recently read cluster with job tables, because indexing one is too slow to
+    /// repeat for every call.
     pub(super) large: Arc<Mutex<Option<Numbered>>>,
 }
 

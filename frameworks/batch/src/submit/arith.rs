@@ -1,11 +1,11 @@
-//! Sums as they occur in submit files: `2 * 1024`, `$(Process) % 4`, `1.5GB`.
+//! Arithmetic in submit files: `2 * 1024`, `$(Process) % 4`, `1.5GB`.
 //!
-//! A small part of ClassAd expressions: integers, reals, `+ - * / %` and parentheses, with
+//! A small subset of ClassAd expressions: integers, reals, `+ - * / %` and parentheses, with
 //! ClassAd's integer division. Anything else is "not a number" to the caller.
 
 use allotment_classads::{Ad, Expression, Surroundings, Value};
 
-/// A number as ClassAds have them.
+/// A ClassAd number.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Number {
     /// 64 bit.
@@ -24,7 +24,7 @@ impl Number {
         }
     }
 
-    /// As an integer, cut towards zero; `None` outside 64 bits.
+    /// As an integer, truncated towards zero. `None` outside 64 bits.
     #[expect(clippy::cast_possible_truncation, reason = "checked")]
     pub fn as_i64(self) -> Option<i64> {
         match self {
@@ -35,10 +35,10 @@ impl Number {
     }
 }
 
-/// The deepest nesting that is followed.
+/// The maximum nesting depth.
 const DEPTH_MAX: usize = 64;
 
-/// The value of `text`; `None` when it is not such a sum.
+/// Evaluates `text`. `None` if it is not such an arithmetic expression.
 pub fn evaluate(text: &str) -> Option<Number> {
     let mut parser = Parser {
         rest: text.trim(),
@@ -157,7 +157,7 @@ impl Parser<'_> {
             Number::Int(text.parse().ok()?)
         };
         self.rest = self.rest.get(end..)?;
-        // `2x` is no number.
+        // `2x` is not a number.
         let glued = self.rest.chars().next();
         (!glued.is_some_and(|c| c.is_ascii_alphanumeric() || c == '_' || c == '.')).then_some(value)
     }

@@ -1,49 +1,51 @@
-//! Which lines of a submit file count: `if`, `elif`, `else`, `endif`.
+//! Conditionals in submit files: `if`, `elif`, `else`, `endif`.
 
 use super::SubmitError;
 use super::lines::{Branch, shorten};
 use super::macros::Macros;
 
-/// The HTCondor whose language this is, for `if version >= 24.0`.
+/// The HTCondor version whose language is implemented, for `if version >= 24.0`.
 pub const VERSION: [u32; 3] = [24, 0, 24];
 
-/// The open ones, the innermost last.
+/// The open conditionals, innermost last.
 #[derive(Debug, Default)]
 pub(super) struct Branches(Vec<Open>);
 
 #[derive(Debug)]
 struct Open {
     line: usize,
-    /// Lines around it count.
+    /// Whether the enclosing lines are active.
     around: bool,
     /// One of its branches was taken.
     taken: bool,
-    /// Lines count now.
+    /// Whether the current branch is active.
     counts: bool,
-    /// `else` was there.
+    /// Whether `else` was seen.
     last: bool,
 }
 
 impl Branches {
-    /// Whether lines count now.
+    /// Whether the current lines are active.
     pub(super) fn count(&self) -> bool {
         self.0.last().is_none_or(|open| open.counts)
     }
 
-    /// How many are open.
+    /// The number of open conditionals.
     pub(super) fn depth(&self) -> usize {
         self.0.len()
     }
 
-    /// Where the innermost one began that was opened after the first `depth`.
+    /// Closes the conditionals beyond `depth` and returns the line of the innermost one, if any.
     pub(super) fn unclosed(&mut self, depth: usize) -> Option<usize> {
         let line = self.0.get(depth..)?.last().map(|open| open.line);
         self.0.truncate(depth);
         line
     }
 
+    /// Handles a conditional keyword.
+    ///
     /// # Errors
-    /// There is no such condition, or no `if` that the word belongs to.
+    /// The condition is invalid, or the keyword has no matching `if`.
     pub(super) fn take(
         &mut self,
         line: usize,
@@ -84,7 +86,8 @@ impl Branches {
     }
 }
 
-/// `true`, `false`, a number, `defined NAME`, `version >= 8.0`, and `!` before each.
+/// Evaluates a condition: `true`, `false`, a number, `defined NAME` or `version >= 8.0`, each
+/// optionally negated with `!`.
 fn condition(line: usize, said: &str, macros: &Macros<'_>) -> Result<bool, SubmitError> {
     let wrong = || {
         let problem = format!(
@@ -115,7 +118,7 @@ fn condition(line: usize, said: &str, macros: &Macros<'_>) -> Result<bool, Submi
     Ok(holds != is_turned)
 }
 
-/// `>= 8.0.1`, about [`VERSION`].
+/// Evaluates a comparison such as `>= 8.0.1` against [`VERSION`].
 fn compared(said: &str) -> Option<bool> {
     let at = said.find(|c: char| c.is_ascii_digit())?;
     let (how, version) = said.split_at(at);

@@ -1,9 +1,9 @@
-//! Which submit commands are known, and what becomes of those that are not.
+//! The supported submit commands, and the handling of all others.
 //!
-//! A command that would change what runs, when or where, and that this version does not do, is
-//! refused: a job that silently ran without its GPUs would be worse than none.
+//! An unsupported command that would change what runs, when or where is rejected: a job that
+//! silently ran without its GPUs would be worse than no job.
 
-/// A command that is done.
+/// A supported submit command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[expect(missing_docs, reason = "the names are HTCondor's")]
 pub enum Command {
@@ -64,7 +64,8 @@ pub enum Command {
 }
 
 impl Command {
-    /// HTCondor's name and its other spellings, all in lower case; the first that is set counts.
+    /// HTCondor's name and its alternative spellings, all in lower case. The first one that is set
+    /// is used.
     pub fn names(self) -> &'static [&'static str] {
         match self {
             Self::AccountingGroup => &["accounting_group"],
@@ -187,18 +188,19 @@ impl Command {
     ];
 }
 
-/// What becomes of a command.
+/// How a submit command is handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is done.
+    /// It is supported.
     Known(Command),
     /// It is one of [`POLICIES`].
     Policy,
-    /// It is accepted and changes nothing; why, in words.
+    /// It is accepted and has no effect. The text explains why.
     NoEffect(&'static str),
-    /// It is refused unless it is empty or has a value that changes nothing; what to do instead.
+    /// It is rejected unless it is empty or has a value without effect. The text gives the
+    /// alternative.
     Refused(&'static str),
-    /// A macro of the user's own.
+    /// A user-defined macro.
     Custom,
 }
 
@@ -212,7 +214,7 @@ const TRANSFER: &str = "every new or changed file at the top of the sandbox is t
      listed in transfer_output_files; remove it";
 const SCHEDULE: &str = "jobs run as soon as resources are available; remove it";
 
-/// Refused commands: all names in lower case; a `*` at the end stands for any rest.
+/// The rejected commands, in lower case. A trailing `*` matches any suffix.
 const REFUSED: &[(&str, &str)] = &[
     ("append_files", TRANSFER),
     ("checkpoint_*", CHECKPOINT),
@@ -251,14 +253,14 @@ pub(super) const TEXT_ATTRIBUTES: [(&str, &str); 3] = [
     ("submit_event_user_notes", "SubmitEventUserNotes"),
 ];
 
-/// A command whose value is an expression that decides as the job goes on.
+/// A command whose value is a policy expression that is evaluated during the job's life.
 #[derive(Debug)]
 pub struct Policy {
-    /// In submit files.
+    /// Its name in submit files.
     pub command: &'static str,
-    /// In the job's ad.
+    /// Its name in the job's ad.
     pub attribute: &'static str,
-    /// The value that decides nothing.
+    /// The default value, which has no effect.
     pub nothing: &'static str,
 }
 
@@ -270,7 +272,7 @@ const fn policy(command: &'static str, attribute: &'static str, nothing: &'stati
     }
 }
 
-/// All of them.
+/// All policy commands.
 pub const POLICIES: &[Policy] = &[
     policy("allowed_execute_duration", "AllowedExecuteDuration", ""),
     policy("allowed_job_duration", "AllowedJobDuration", ""),
@@ -292,7 +294,7 @@ fn is_policy(name: &str) -> bool {
     all.any(|p| name == p.command || name.eq_ignore_ascii_case(p.attribute))
 }
 
-/// Attributes that set what a command sets, by the other spelling of the command.
+/// The attributes that are equivalent to a command, by the command's alternative spelling.
 const ATTRIBUTES_KNOWN: &[&str] = &[
     "concurrencylimits",
     "containerimage",
@@ -311,7 +313,7 @@ const ATTRIBUTES_KNOWN: &[&str] = &[
     "transferoutputremaps",
 ];
 
-/// Whether the command of these names only copies its words into the job.
+/// Whether the command with these names only copies its text into the job.
 pub(super) fn is_text(names: &[&str]) -> bool {
     const TEXTS: [Command; 11] = [
         Command::Arguments,
@@ -335,7 +337,7 @@ pub fn is_attribute(name: &str) -> bool {
     ATTRIBUTES_KNOWN.contains(&name) || is_policy(name)
 }
 
-/// What becomes of the command `name`, or of the attribute `MY.name`.
+/// Classifies the command `name`, or the attribute `MY.name`.
 pub fn judge(name: &str) -> Verdict {
     let name = name.to_ascii_lowercase();
     if name.starts_with("my.") {
@@ -349,7 +351,7 @@ pub fn judge(name: &str) -> Verdict {
     if is_policy(&name) {
         return Verdict::Policy;
     }
-    // Whatever its service is called.
+    // A service's port, with any service name.
     if name.ends_with("_container_port") {
         return Verdict::Custom;
     }
@@ -371,7 +373,7 @@ pub(super) fn fits(name: &str, pattern: &str) -> bool {
     }
 }
 
-/// Whether `value` asks of a refused command only what happens anyway.
+/// Whether `value` of a rejected command only requests the default behaviour.
 pub fn is_harmless(name: &str, value: &str) -> bool {
     let value = value.trim().to_ascii_lowercase();
     let name = name.to_ascii_lowercase();

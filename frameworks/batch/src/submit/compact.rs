@@ -1,9 +1,9 @@
 //! Turns the jobs of a large `queue` statement into a [job table](crate::table).
 //!
 //! Building a job takes tens of microseconds, so most jobs are never built here. The values that
-//! differ between jobs are cut into words and punctuation. Jobs with the same punctuation are parsed
-//! alike, so one job is built with marks in place of the words and serves as their pattern. A pattern
-//! is used only if it reproduces the job that it was made from.
+//! differ between jobs are split into words and punctuation. Jobs with the same punctuation parse
+//! alike, so one job is built with placeholders for the words and serves as their pattern. A
+//! pattern is used only if it reproduces the job that it was made from.
 //!
 //! - `shape`: a second pattern with shorter rows, for punctuation that many jobs have.
 
@@ -23,7 +23,7 @@ use super::{SubmitError, spec};
 use crate::table::{self, MARKS_MAX, ROW_MAX, ROWS_MAX};
 use shape::{Affixes, Shape};
 
-/// The most bytes of words in a row, which also holds the index of its pattern.
+/// The maximum number of bytes of words in a row, which also holds the index of its pattern.
 const WORDS_MAX: usize = ROW_MAX - 16;
 
 /// A pattern gets a new shape whenever this many jobs have fitted none. Fewer would not repay the
@@ -31,10 +31,10 @@ const WORDS_MAX: usize = ROW_MAX - 16;
 const JOBS_PER_SHAPE: usize = 1024;
 /// No shape is added beyond this many bytes of patterns, which leaves the rest to those that jobs need.
 const SHAPED_BYTES_MAX: usize = super::DESCRIPTION_MAX / 16;
-/// Room for rows of this length is reserved, so that they are seldom copied. Unused room is not touched.
+/// The capacity reserved per row, so that rows are seldom copied. Unused capacity is never touched.
 const ROW_RESERVED: usize = 64;
 
-/// Which job of a statement is meant.
+/// The position of a job within a statement.
 #[derive(Debug, Clone, Copy)]
 struct Position<'a, 'p> {
     proc: u32,
@@ -51,7 +51,7 @@ enum Source {
     Expansion,
 }
 
-/// The jobs of one `queue` statement, and where they go.
+/// The jobs of one `queue` statement, and their cluster.
 pub(super) struct Statement<'a> {
     pub(super) line: usize,
     pub(super) plan: &'a Plan,
@@ -62,7 +62,7 @@ pub(super) struct Statement<'a> {
 
 /// A pattern that jobs can share.
 struct Shared {
-    /// Its index, as rows have it.
+    /// Its index, as written in rows.
     index: String,
     /// The paths to check for each job.
     paths: JobSpec,
@@ -72,7 +72,7 @@ struct Shared {
 struct Known {
     index: usize,
     pattern: Shared,
-    /// Of each word, in the `n_jobs` that used the pattern.
+    /// The common affixes of each word, across the `n_jobs` jobs that used the pattern.
     affixes: Vec<Affixes>,
     n_jobs: usize,
     shaped: Option<Rc<(Shape, Shared)>>,
@@ -84,12 +84,12 @@ struct Compactor<'a> {
     sources: Vec<Source>,
     patterns: Vec<JobSpec>,
     pattern_bytes: usize,
-    /// By the punctuation of their jobs.
+    /// The patterns, keyed by the punctuation of their jobs.
     known: BTreeMap<String, Known>,
     /// The shape that the next job probably has.
     latest: Option<Rc<(Shape, Shared)>>,
     rows: String,
-    /// Of the current job.
+    /// The punctuation key and the words of the current job.
     key: String,
     words: String,
 }
@@ -97,7 +97,7 @@ struct Compactor<'a> {
 /// The table of a statement's jobs; `None` if they cannot share patterns.
 ///
 /// # Errors
-/// The mistakes of the first wrong job, or the table is too large.
+/// The errors of the first invalid job, or the table is too large.
 pub(super) fn compact(
     statement: &Statement<'_>,
     macros: &mut Macros<'_>,
@@ -106,7 +106,7 @@ pub(super) fn compact(
     let (line, plan) = (statement.line, statement.plan);
     let (built, columns, draws) =
         macros.with_columns(&[], Vec::new(), || builder.build(line, macros));
-    // A column has one value per job, and two draws must differ.
+    // A column has one value per job, but two random draws must be independent.
     if built?.parallel.is_some() || draws > 1 {
         return Ok(None);
     }
@@ -306,7 +306,7 @@ impl Compactor<'_> {
         self.patterns.push(changes);
     }
 
-    /// Cuts the values of a job into its key and its words.
+    /// Splits the values of a job into its key and its words.
     fn read(&mut self, values: &[Cow<'_, str>]) {
         let Self { key, words, .. } = self;
         key.clear();
@@ -324,8 +324,8 @@ impl Compactor<'_> {
         }
     }
 
-    /// Builds the current job and adds a pattern for it. `None`: it showed more about the columns,
-    /// so its values must be read again.
+    /// Builds the current job and adds a pattern for it. Returns `None` if the build changed the
+    /// columns, so that its values must be read again.
     fn add_pattern(
         &mut self,
         values: &[Cow<'_, str>],
@@ -380,7 +380,7 @@ impl Compactor<'_> {
     }
 }
 
-/// The values with marks in place of their words.
+/// The values with placeholders for their words.
 fn marked(columns: &[Column], values: &[Cow<'_, str>]) -> Vec<String> {
     let mut next = 0..;
     let mark = |(column, value): (&Column, &Cow<'_, str>)| {

@@ -35,10 +35,10 @@ const FIXED: [&str; 20] = [
     "WhenToTransferOutput",
 ];
 
-/// Replaces the attributes that stand for a part of the job description with that part.
+/// Converts the attributes that correspond to fields of the job description into those fields.
 ///
 /// # Errors
-/// The attribute that cannot be changed or has an invalid value.
+/// An attribute cannot be changed or has an invalid value.
 pub fn interpreted(mut changes: JobSpec) -> Result<JobSpec, JobEditError> {
     let mut custom = Vec::new();
     for attribute in changes.attributes.take().unwrap_or_default().items {
@@ -186,10 +186,10 @@ fn set_other(spec: &mut JobSpec, name: &str, value: &str) -> Result<bool, JobEdi
     Ok(true)
 }
 
-/// The description that holds these changes alone.
+/// Parses settings into a description that holds only these changes.
 ///
 /// # Errors
-/// The setting that cannot be changed or read, and what can.
+/// A setting is invalid or cannot be changed. The message lists those that can.
 pub fn changes<'a>(settings: impl IntoIterator<Item = &'a str>) -> Result<JobSpec, JobEditError> {
     let mut spec = JobSpec::default();
     for setting in settings {

@@ -1,4 +1,4 @@
-//! Files that a submit file names, looked at on the submitting machine; each only once.
+//! Checks the files that a submit file names on the submitting machine, each only once.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -12,12 +12,12 @@ use super::world::{Kind, World};
 use crate::core::outcome::is_inside;
 use crate::table::{MARK, fill};
 
-/// The beginning of a program: enough for its first line.
+/// The number of bytes that are read from a program: enough for its first line.
 const HEAD: usize = 256;
 
 pub(super) struct Files<'a> {
     world: &'a dyn World,
-    /// What was found to be as it should; most jobs share their files.
+    /// The paths that passed their check. Most jobs share their files.
     seen: BTreeSet<String>,
 }
 
@@ -48,7 +48,7 @@ impl<'a> Files<'a> {
     }
 
     pub(super) fn file(&mut self, path: &str) -> Result<(), SubmitFileError> {
-        // Which file it is may be open until the job starts.
+        // The actual path may not be known until the job starts.
         let is_open = path.contains(NODE) || path.contains("$$(") || path.contains(MARK);
         if is_open || self.seen.contains(path) {
             return Ok(());
@@ -67,7 +67,7 @@ impl<'a> Files<'a> {
         }
     }
 
-    /// A file that the job will write, with its folder.
+    /// Checks a file that the job will write, and its directory.
     pub(super) fn place(&mut self, path: &str) -> Result<(), SubmitFileError> {
         if let Some(folder) = Path::new(path).parent() {
             self.folder(&folder.to_string_lossy())?;
@@ -80,7 +80,7 @@ impl<'a> Files<'a> {
         }
     }
 
-    /// Whether the paths of a pattern are valid with the words of one job. It does not say why not.
+    /// Whether the paths of a pattern are valid with the words of one job. It gives no reason.
     pub(super) fn exist(&mut self, pattern: &JobSpec, words: &[&str]) -> bool {
         let is_marked = |path: &&String| path.starts_with('/') && path.contains(MARK);
         let inputs = pattern.transfer_input.iter().flat_map(|list| &list.items);
@@ -100,7 +100,7 @@ impl<'a> Files<'a> {
             })
     }
 
-    /// A program that will be sent: one that the kernel can start.
+    /// Checks a program that will be transferred: the kernel must be able to start it.
     pub(super) fn program(&mut self, path: &str) -> Result<(), SubmitFileError> {
         if self.seen.contains(path) {
             return Ok(());
@@ -109,7 +109,7 @@ impl<'a> Files<'a> {
             .map_err(|error| SubmitFileError::MissingProgram {
                 error: Box::new(error),
             })?;
-        // What cannot be read here may still be readable for those who run it.
+        // A file that is unreadable here may still be readable for the user who runs it.
         let head = self.world.head(Path::new(path), HEAD).unwrap_or_default();
         let problem = unstartable(path, &head);
         if problem.is_some() {
@@ -118,8 +118,8 @@ impl<'a> Files<'a> {
         problem.map_or(Ok(()), Err)
     }
 
-    /// An input: an address, a file, or a folder, with a `/` at its end when only what is in it is
-    /// meant.
+    /// Resolves an input: a URL, a file or a directory. A trailing `/` selects only a directory's
+    /// contents.
     pub(super) fn input(&mut self, folder: &str, item: &str) -> Result<String, SubmitFileError> {
         let item = unquoted(item);
         if let Some((scheme, _)) = item.split_once("://") {
@@ -138,7 +138,7 @@ impl<'a> Files<'a> {
     }
 }
 
-/// Why the kernel will not start a script that was saved as other systems save theirs.
+/// Explains why the kernel cannot start a script with a byte-order mark or Windows line endings.
 fn unstartable(path: &str, head: &[u8]) -> Option<SubmitFileError> {
     let marked = [&b"\xEF\xBB\xBF#!"[..], b"\xFF\xFE#\0", b"\xFE\xFF\0#"];
     if marked.iter().any(|mark| head.starts_with(mark)) {

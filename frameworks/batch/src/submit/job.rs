@@ -1,6 +1,7 @@
-//! One job's description from the expanded commands; `container`: what it runs in, `policies`: what
-//! decides about it as it goes on, `parallel`: its nodes, `transfers`: checkpoints and URLs,
-//! `java`: the Java universe.
+//! Builds one job's description from the expanded commands.
+//!
+//! Submodules: `container` (its image), `policies` (its policy expressions), `parallel` (its
+//! nodes), `transfers` (checkpoints and URLs) and `java` (the Java universe).
 
 mod container;
 mod java;
@@ -32,19 +33,19 @@ pub(crate) struct Builder<'a> {
     world: &'a dyn World,
     warnings: &'a mut Vec<String>,
     files: Files<'a>,
-    /// Who submits.
+    /// The submitting user.
     owner: &'a str,
 }
 
 /// HTCondor's `DEFAULT_JOB_MAX_RETRIES`.
 const DEFAULT_RETRIES: u32 = 2;
-/// Attributes in which submitters say how many seconds a job runs at most.
+/// The attributes that declare a job's maximum run time in seconds.
 pub(super) const RUNTIMES: [&str; 2] = ["MaxRuntime", "RequestRuntime"];
 
-/// Reads the commands of one job and keeps every mistake.
+/// Reads the commands of one job and collects all errors.
 struct Reader<'a, 'w> {
     macros: &'a Macros<'w>,
-    /// Where `queue` stands.
+    /// The line of the `queue` statement.
     line: usize,
     wrong: Vec<SubmitError>,
 }
@@ -80,7 +81,7 @@ impl Reader<'_, '_> {
             .ok()
     }
 
-    /// A command without a [`Command`] of its own.
+    /// Reads a command that has no [`Command`] variant.
     fn named<T, E: Display>(
         &mut self,
         names: &[&str],
@@ -98,7 +99,7 @@ impl Reader<'_, '_> {
         self.named(names, boolean).filter(|is| *is)
     }
 
-    /// An integer that fits what the description has room for.
+    /// Reads an integer within the range of its field in the description.
     fn number(&mut self, command: Command, low: i32, high: i32) -> Option<i32> {
         let number = self.value(command, |value| integer(value, low.into(), high.into()));
         number.and_then(|number| i32::try_from(number).ok())
@@ -119,16 +120,17 @@ impl<'a> Builder<'a> {
         &mut self.files
     }
 
-    /// The name people know the submission by.
+    /// The submission's display name.
     pub(crate) fn batch_name(&self, macros: &Macros<'_>) -> Result<String, SubmitError> {
         let name = macros.command(Command::BatchName.names())?;
         Ok(name.map_or_else(String::new, |name| unquoted(&name).to_owned()))
     }
 
-    /// The job that the macros describe now; `line` is where `queue` stands.
+    /// Builds the job that the macros currently describe. `line` is the line of the `queue`
+    /// statement.
     ///
     /// # Errors
-    /// All that is wrong with it.
+    /// All errors in the job.
     pub(crate) fn build(
         &mut self,
         line: usize,
@@ -163,8 +165,8 @@ impl<'a> Builder<'a> {
         self.read_nodes(reader, &mut spec);
         self.read_files(reader, &mut spec);
         self.read_program(reader, &mut spec);
-        // A program that every machine has and that gets no files reads no ads either, and short
-        // jobs would pay for them with a third of their speed.
+        // A preinstalled program without input files does not read the ads, and writing them would
+        // cost short jobs a third of their throughput.
         spec.job_ad = (spec.transfer_executable != Some(false)).then_some(true);
         read_retries(reader, &mut spec);
         spec.priority = reader.number(Command::Priority, i32::MIN, i32::MAX);
@@ -194,7 +196,7 @@ impl<'a> Builder<'a> {
         {
             self.warn("`remote_initialdir` has no effect on a job that runs in a sandbox");
         }
-        // `+Arguments = "a b"` replaces what the command says.
+        // `+Arguments = "a b"` overrides the command.
         let mut parts = JobSpec::default();
         attributes.retain(|(name, value)| {
             let is_part = super::edit::set_text(&mut parts, name, value);
@@ -205,7 +207,7 @@ impl<'a> Builder<'a> {
             is_part.map_err(|problem| reader.refuse_as(&[&shown, &key], &problem)) == Ok(false)
         });
         for (name, value) in &attributes {
-            // HTCondor's old syntax keeps backslashes, and macros of the machine come later.
+            // HTCondor's old syntax keeps backslashes, and machine macros are expanded later.
             let value = crate::table::fill(value, &["0"; crate::table::MARKS_MAX]);
             if !value.contains(['\\', '$'])
                 && let Err(problem) = expression(&value, &[])
@@ -267,7 +269,7 @@ impl<'a> Builder<'a> {
         spec
     }
 
-    /// Where the job starts, and the files that come and go.
+    /// Reads the initial directory and the input and output files.
     fn read_files(&mut self, reader: &mut Reader<'_, '_>, spec: &mut JobSpec) {
         let folder = match reader.text(Command::InitialDir) {
             Some(folder) => self.world.folder().join(folder),
@@ -297,7 +299,7 @@ impl<'a> Builder<'a> {
                 if path == "/dev/null" {
                     return None;
                 }
-                // Without its folder nothing is there, which was said.
+                // A missing initial directory was already reported.
                 if has_folder && let Err(problem) = check(&path) {
                     reader.refuse(command, &problem);
                 }
@@ -333,7 +335,7 @@ impl<'a> Builder<'a> {
         spec.initial_dir = Some(folder);
     }
 
-    /// What runs.
+    /// Reads the executable, its arguments and its environment.
     fn read_program(&mut self, reader: &mut Reader<'_, '_>, spec: &mut JobSpec) {
         let if_needed = i32::from(FileTransfer::IfNeeded);
         spec.transfer_executable = reader.value(Command::TransferExecutable, boolean);
@@ -356,12 +358,12 @@ impl<'a> Builder<'a> {
                     && spec.universe != Some(crate::core::java::UNIVERSE)
                     && !self.world.is_executable(&path)
                 {
-                    // In its place it could not be started; a copy can.
+                    // The file is not executable in place, but a transferred copy is.
                     spec.file_transfer = Some(FileTransfer::Yes.into());
                 }
                 spec.executable = Some(text(&path));
             }
-            // The image has one, and what is wrong with that was said.
+            // The image supplies the program. Errors in the image were already reported.
             None if Self::names_image(reader) => spec.transfer_executable = Some(false),
             None => reader.wrong.push(SubmitError::new(
                 reader.line,
@@ -405,7 +407,7 @@ fn require(spec: &mut JobSpec, condition: &str) {
     ));
 }
 
-/// Files and folders that a job leaves.
+/// Parses a list of output files and directories, which must be inside the sandbox.
 fn in_sandbox(value: &str) -> Result<StringList, SubmitValueError> {
     let items: Vec<String> = list(unquoted(value)).map(str::to_owned).collect();
     match items.iter().find(|name| !is_inside(name)) {
@@ -416,7 +418,7 @@ fn in_sandbox(value: &str) -> Result<StringList, SubmitValueError> {
 
 fn read_retries(reader: &mut Reader<'_, '_>, spec: &mut JobSpec) {
     spec.success_exit_code = reader.number(Command::SuccessExitCode, 0, 255);
-    // An expression is one of the policies.
+    // If it is an expression, it is read with the policies.
     let until = reader.text(Command::RetryUntil);
     let code = until
         .as_deref()
@@ -442,7 +444,7 @@ fn text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
-/// Which variables `getenv` takes.
+/// The environment variables that `getenv` selects.
 enum Wanted {
     All,
     None,
@@ -458,7 +460,7 @@ impl Wanted {
         }
     }
 
-    /// The last pattern that fits decides; `!` takes away.
+    /// The last matching pattern decides, and `!` excludes.
     fn takes(&self, name: &str) -> bool {
         let Self::Names(patterns) = self else {
             return matches!(self, Self::All);

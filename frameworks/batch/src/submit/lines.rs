@@ -1,14 +1,14 @@
-//! A submit file as numbered statements; what they mean is left to others.
+//! Splits a submit file into numbered statements, without interpreting them.
 
 use super::SubmitError;
 
-/// The line number of the items that stand on the line of `queue` itself.
+/// The line number that marks items written on the `queue` line itself.
 pub const QUEUE_LINE: usize = 0;
 
 /// `name = value`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Assign {
-    /// Where it begins, counted from 1.
+    /// Its first line, counted from 1.
     pub line: usize,
     /// As written, without `+`; custom attributes begin with `MY.`.
     pub name: String,
@@ -23,30 +23,30 @@ pub enum Statement {
     Assign(Assign),
     /// `queue ...`.
     Queue {
-        /// Where it begins, counted from 1.
+        /// Its first line, counted from 1.
         line: usize,
-        /// What follows the word; up to an opening `(` when `items` is there.
+        /// The text after the keyword, up to the opening `(` if there are `items`.
         arguments: String,
         /// The lines between `(` and `)`, with their numbers, or [`QUEUE_LINE`].
         items: Option<Vec<(usize, String)>>,
     },
     /// `if`, `elif`, `else` or `endif`.
     Branch {
-        /// Where it stands, counted from 1.
+        /// Its line, counted from 1.
         line: usize,
-        /// Which.
+        /// The keyword.
         word: Branch,
     },
     /// `include : ...`.
     Include {
-        /// Where it stands, counted from 1.
+        /// Its line, counted from 1.
         line: usize,
-        /// What.
+        /// The source of the included lines.
         what: Include,
     },
 }
 
-/// A word that says which lines count.
+/// A conditional keyword.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Branch {
     /// `if CONDITION`.
@@ -59,19 +59,19 @@ pub enum Branch {
     Endif,
 }
 
-/// Where more lines come from.
+/// The source of included lines.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Include {
     /// A file.
     File(String),
     /// A file that may be missing.
     IfThere(String),
-    /// What a command prints.
+    /// The output of a command.
     Command(String),
 }
 
 impl Statement {
-    /// Where it begins, counted from 1.
+    /// The statement's first line, counted from 1.
     pub fn line(&self) -> usize {
         match self {
             Self::Assign(assign) => assign.line,
@@ -82,7 +82,7 @@ impl Statement {
     }
 }
 
-/// Splits `text` into statements; a line that is none is an error in its place.
+/// Splits `text` into statements. An invalid line yields an error at its position.
 pub fn read(text: &str) -> Vec<Result<Statement, SubmitError>> {
     // Classic Mac OS ends lines with a carriage return alone.
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
@@ -144,7 +144,7 @@ fn include(number: usize, line: &str) -> Option<Result<Statement, SubmitError>> 
     Some(Ok(Statement::Include { line: number, what }))
 }
 
-/// What follows `word` when the line begins with it, as a word of its own.
+/// The rest of the line, if it starts with `word` as a whole word.
 fn keyword<'a>(line: &'a str, word: &str) -> Option<&'a str> {
     let head = line.get(..word.len())?;
     let rest = line.get(word.len()..)?;
@@ -202,8 +202,8 @@ fn queue(number: usize, rest: &str, lines: &mut Lines<'_>) -> Result<Statement, 
     ))
 }
 
-/// Where the item list opens: a `(` that follows `in`, `from` or `matching` and is not part of a
-/// macro.
+/// The position where the item list opens: a `(` that follows `in`, `from` or `matching` and is not
+/// part of a macro.
 fn opening(rest: &str) -> Option<usize> {
     let mut before = None;
     for (at, c) in rest.char_indices() {
@@ -300,12 +300,12 @@ impl<'a> Lines<'a> {
         }
     }
 
-    /// One line as it is.
+    /// The next physical line.
     fn next_raw(&mut self) -> Option<(usize, &'a str)> {
         self.rest.next().map(|(at, line)| (at + 1, line))
     }
 
-    /// What stands before a line `@tag`; `None`: there is no such line.
+    /// The text up to a line `@tag`. `None` if there is no such line.
     fn until(&mut self, tag: &str) -> Option<String> {
         let mut value = String::new();
         loop {
@@ -318,7 +318,7 @@ impl<'a> Lines<'a> {
         }
     }
 
-    /// The next line that says something, with its continuations.
+    /// The next line that is neither blank nor a comment, joined with its continuation lines.
     fn next_logical(&mut self) -> Option<(usize, String)> {
         loop {
             let (number, line) = self.next_raw()?;

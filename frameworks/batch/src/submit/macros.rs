@@ -1,8 +1,8 @@
-//! The macros of a submit file: what is set, what is automatic, and how `$` expands.
+//! The macros of a submit file: user-defined and automatic ones, and `$` expansion.
 //!
 //! - `expand`: `$(name)` and `$FUNCTION(...)`.
 //! - `columns`: the references that differ between jobs.
-//! - `text`, `format`: what the functions do to texts and numbers.
+//! - `text`, `format`: string and number helpers for the functions.
 
 mod columns;
 mod error;
@@ -22,7 +22,7 @@ use crate::core::job::ALLOW_REVOCABLE;
 
 pub(super) use columns::Column;
 
-/// The deepest chain of macros that name macros.
+/// The maximum nesting depth of macro references.
 const DEPTH_MAX: usize = 64;
 /// The longest expansion, in bytes; macros can double at every step.
 const EXPANSION_MAX: usize = 4 * 1024 * 1024;
@@ -40,21 +40,22 @@ pub struct Macros<'w> {
     world: &'w dyn World,
     submit_file: String,
     table: BTreeMap<String, Entry>,
-    /// What changes from job to job.
+    /// The macros that vary between jobs.
     live: BTreeMap<String, String>,
     cluster: u32,
     /// The `$(Row)` of a list's first item, and its increment: a slice keeps the list's numbers.
     rows: (usize, usize),
     live_used: Cell<bool>,
     tracking: columns::Tracking,
-    /// How often the mark for the job's number was put in; `None`: the number itself is.
+    /// How often the placeholder for the proc number was inserted. `None` if the real number is
+    /// inserted instead.
     marks: Cell<Option<usize>>,
-    /// `$(Node)` is there.
+    /// Whether `$(Node)` is defined.
     pub(super) is_parallel: Cell<bool>,
     /// `$$(Name)` was seen.
     machine_macros: Cell<bool>,
     new_executable: bool,
-    /// Work left for the expansion of one value.
+    /// The remaining budget, in bytes, for the expansion of one value.
     budget: RefCell<usize>,
 }
 
@@ -68,7 +69,7 @@ impl std::fmt::Debug for Macros<'_> {
 }
 
 impl<'w> Macros<'w> {
-    /// The automatic macros alone.
+    /// Creates a set with only the automatic macros.
     pub fn new(submit_file: &str, world: &'w dyn World) -> Self {
         Self {
             world,
@@ -87,10 +88,10 @@ impl<'w> Macros<'w> {
         }
     }
 
-    /// Takes `name = value`.
+    /// Applies `name = value`.
     ///
     /// # Errors
-    /// When it is a command that is not supported yet.
+    /// The name is a command that is not supported yet.
     pub fn assign(&mut self, assign: Assign) -> Result<(), SubmitError> {
         let Assign { line, name, value } = assign;
         let name = self.expand(&name, line)?;
@@ -119,7 +120,7 @@ impl<'w> Macros<'w> {
             | Verdict::Custom => {}
         }
         let key = name.to_ascii_lowercase();
-        // `A = $(A) more` adds to what A was.
+        // `A = $(A) more` appends to the previous value of A.
         let old = self.table.get(&key).map(|old| old.value.clone());
         let old = old.or_else(|| self.automatic(&key)).unwrap_or_default();
         let value = replace_self(&value, &key, &old);
@@ -140,7 +141,7 @@ impl<'w> Macros<'w> {
         Ok(())
     }
 
-    /// Whether a name has a value that is not empty, as `if defined NAME` asks.
+    /// Whether a name has a non-empty value, as `if defined NAME` tests.
     pub fn knows(&self, name: &str) -> bool {
         let key = name.trim().to_ascii_lowercase();
         let set = self.table.get(&key).map(|entry| &entry.value);
@@ -160,7 +161,7 @@ impl<'w> Macros<'w> {
         self.rows = (first, stride);
     }
 
-    /// Sets what changes from job to job.
+    /// Sets the macros that vary between jobs.
     pub fn set_live(
         &mut self,
         cluster: u32,
@@ -189,13 +190,14 @@ impl<'w> Macros<'w> {
         self.marks.set(None);
     }
 
-    /// Lets a mark stand for `$(Process)`, which counts as looked at only where something is made of it.
+    /// Makes `$(Process)` expand to a placeholder. It then counts as a per-job macro only where a
+    /// function computes with it.
     pub(super) fn leave_number_open(&self) {
         self.live_used.set(false);
         self.marks.set(Some(0));
     }
 
-    /// The names that are set and begin so, in lower case.
+    /// The defined names that start with `head`, in lower case.
     pub(super) fn names_from<'a>(&'a self, head: &'a str) -> impl Iterator<Item = &'a str> {
         let names = self
             .table
@@ -204,7 +206,7 @@ impl<'w> Macros<'w> {
         names.take_while(move |name| name.starts_with(head))
     }
 
-    /// Whether anything that changes from job to job was looked at since [`Self::set_live`].
+    /// Whether any per-job macro was used since [`Self::set_live`].
     pub fn live_used(&self) -> bool {
         self.live_used.get()
     }
@@ -214,14 +216,14 @@ impl<'w> Macros<'w> {
         self.machine_macros.take()
     }
 
-    /// Where a command was set, else `line`.
+    /// The line on which a command was set, or else `line`.
     pub fn line_of(&self, names: &[&str], line: usize) -> usize {
         let set = names.iter().find_map(|name| self.table.get(*name));
         let set = self.attribute_for(names).or(set);
         set.map_or(line, |entry| entry.line)
     }
 
-    /// `+RequestMemory = 100`, which counts more than `request_memory`.
+    /// Finds an attribute such as `+RequestMemory = 100`, which overrides `request_memory`.
     fn attribute_for(&self, names: &[&str]) -> Option<&Entry> {
         let mut known = names.iter().filter(|name| commands::is_attribute(name));
         known.find_map(|name| self.table.get(&format!("my.{name}")))
@@ -281,7 +283,7 @@ impl<'w> Macros<'w> {
         Ok(out)
     }
 
-    /// Whether the value of a custom attribute may decide anything else about a job.
+    /// Whether the value of a custom attribute may affect anything else about a job.
     fn is_interpreted(&self, attribute: &str) -> bool {
         let mut special = super::job::RUNTIMES.iter().chain([&ALLOW_REVOCABLE]);
         let name = attribute.to_ascii_lowercase();
@@ -300,7 +302,7 @@ impl<'w> Macros<'w> {
         special.any(|known| known.eq_ignore_ascii_case(attribute)) || values.any(|v| mentions(v))
     }
 
-    /// Sentences about lines that had no effect.
+    /// Warnings about lines that had no effect.
     pub fn unused(&self) -> Vec<String> {
         // A name that another line expands is the user's own macro.
         let unused = self
@@ -322,10 +324,10 @@ impl<'w> Macros<'w> {
         out
     }
 
-    /// `text` with all macros replaced.
+    /// Expands all macros in `text`.
     ///
     /// # Errors
-    /// On endless or unsupported macros; `line` is named.
+    /// A macro is recursive or unsupported. The error names `line`.
     pub fn expand(&self, text: &str, line: usize) -> Result<String, SubmitError> {
         *self.budget.borrow_mut() = EXPANSION_MAX;
         self.expand_at(text, 0)
@@ -333,7 +335,7 @@ impl<'w> Macros<'w> {
     }
 }
 
-/// `value` with `$(key)` and `$(key:default)` replaced by `old`, whatever the case.
+/// Replaces `$(key)` and `$(key:default)` in `value` with `old`, ignoring case.
 fn replace_self(value: &str, key: &str, old: &str) -> String {
     let mut out = String::new();
     let mut rest = value;

@@ -42,16 +42,17 @@ use prost::Message as _;
 
 pub use world::{Machine, World};
 
-/// The most jobs of one submit file; a longer list is a mistake more often than not.
+/// The maximum number of jobs in one submit file. A longer list is usually a mistake.
 pub const JOBS_MAX: usize = 1_000_000;
 /// The longest submit file, in bytes.
 pub const TEXT_MAX: usize = 16 * 1024 * 1024;
 /// The longest item list, in bytes.
 pub const LIST_MAX: usize = crate::table::ROWS_MAX;
-/// The most bytes of job descriptions in one submission, without the rows of tables.
+/// The maximum size of the job descriptions in one submission in bytes, excluding the rows of
+/// tables.
 const DESCRIPTION_MAX: usize = allotment_proto::MESSAGE_LEN_MAX;
 
-/// From this many jobs on, a `queue` statement is described compactly.
+/// A `queue` statement with at least this many jobs is described compactly.
 const LARGE: usize = 1000;
 
 /// How the jobs of large `queue` statements are described.
@@ -62,7 +63,7 @@ pub enum Form {
     /// In [tables](crate::table), where possible.
     Tables,
     /// As copies of the first one. That is enough to count jobs and clusters and to find most
-    /// mistakes, but must not be submitted.
+    /// errors, but must not be submitted.
     Sample,
 }
 
@@ -74,21 +75,21 @@ fn too_large(line: usize, proc: u32) -> SubmitError {
     SubmitError::new(line, problem)
 }
 
-/// The most files that include each other.
+/// The maximum nesting depth of includes.
 const INCLUDES_MAX: usize = 20;
 
-/// The most mistakes that are told of one file.
+/// The maximum number of errors that are reported for one file.
 const MISTAKES_MAX: usize = 20;
 
-/// Why a submit file was refused.
+/// The errors for which a submit file was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {problem}{}", also(more))]
 pub struct SubmitError {
-    /// Counted from 1.
+    /// The line number, from 1.
     pub line: usize,
-    /// What is wrong and what to do.
+    /// The problem and its fix.
     pub problem: String,
-    /// What else is wrong with the file, by line.
+    /// The other errors in the file, ordered by line.
     pub more: Vec<SubmitError>,
 }
 
@@ -105,7 +106,7 @@ impl SubmitError {
         }
     }
 
-    /// All mistakes of a file as one error; `None`: there is none.
+    /// Combines all errors of a file into one. `None` if there are none.
     fn all(mut wrong: Vec<Self>) -> Option<Self> {
         wrong.sort_by_key(|error| error.line);
         wrong.dedup();
@@ -124,22 +125,22 @@ impl SubmitError {
 pub struct Submission {
     /// One cluster per executable, in order.
     pub clusters: Vec<ClusterSubmission>,
-    /// What is accepted but has no effect, in sentences.
+    /// Warnings about commands that are accepted but have no effect.
     pub warnings: Vec<String>,
 }
 
 impl Submission {
-    /// How many jobs there are.
+    /// The total number of jobs.
     pub fn jobs(&self) -> usize {
         let runs = self.clusters.iter().flat_map(|c| &c.procs);
         runs.map(|run| run.count as usize).sum()
     }
 }
 
-/// Reads a submit file and expands its jobs. Clusters are numbered from `first_cluster`.
+/// Parses a submit file and expands its jobs. Clusters are numbered from `first_cluster`.
 ///
 /// # Errors
-/// [`SubmitError`]: the line, and what to do about it.
+/// [`SubmitError`] with the line and the fix.
 pub fn expand(
     text: &str,
     submit_file: &str,
@@ -160,7 +161,7 @@ pub fn expand(
 /// Like [`expand`], in the given form.
 ///
 /// # Errors
-/// [`SubmitError`]: the line, and what to do about it.
+/// [`SubmitError`] with the line and the fix.
 pub fn expand_as(
     form: Form,
     text: &str,
@@ -223,7 +224,7 @@ pub fn expand_as(
     Ok(out)
 }
 
-/// A submit file, as far as it was read.
+/// The state of parsing one submit file.
 struct Reading<'w> {
     form: Form,
     world: &'w dyn World,
@@ -238,17 +239,18 @@ struct Reading<'w> {
     total: usize,
 }
 
-/// Lines that another file or a command brought.
+/// The origin of lines that were included from another file or a command's output.
 #[derive(Clone, Copy)]
 struct Included<'a> {
     name: &'a str,
-    /// Where the submit file includes them.
+    /// The line of the `include` in the submit file.
     line: usize,
     depth: usize,
 }
 
 impl Reading<'_> {
-    /// Takes all statements of a text; those that were included count as standing where that was said.
+    /// Processes all statements of a text. Included statements are attributed to the line of their
+    /// `include`.
     fn take(&mut self, text: &str, included: Option<Included<'_>>) {
         let before = self.branches.depth();
         for read in lines::read(text) {
@@ -374,7 +376,7 @@ fn moved(statement: Statement, to: usize) -> Statement {
     }
 }
 
-/// Where jobs come from, and where they go.
+/// The context of a `queue` statement: its line, and the form, owner and first cluster of its jobs.
 struct Place<'a> {
     form: Form,
     line: usize,
@@ -382,8 +384,8 @@ struct Place<'a> {
     first_cluster: u32,
 }
 
-/// Adds the jobs of one `queue`. The first job with mistakes is the last one: what is wrong with
-/// one is wrong with most.
+/// Adds the jobs of one `queue` statement. It stops at the first job with errors, because most
+/// other jobs would have the same errors.
 fn enqueue(
     place: &Place<'_>,
     plan: &queue::Plan,
@@ -422,7 +424,7 @@ fn enqueue(
             if first {
                 cluster.batch_name = builder.batch_name(macros).map_err(|error| vec![error])?;
             }
-            // Without a macro that changes from job to job the rest are the same.
+            // If no macro varies between jobs, the remaining jobs are identical.
             let is_first = row == 0 && step == 0;
             let mut same = is_first && !macros.live_used();
             if is_first && !same && jobs >= LARGE && spec.parallel.is_none() {

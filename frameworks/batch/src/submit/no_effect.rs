@@ -1,6 +1,6 @@
 //! HTCondor's submit commands that are accepted with a warning, and change nothing.
 
-/// A reason, and its commands in lower case. A `*` stands for any text.
+/// Each reason with its commands in lower case. A `*` matches any text.
 const COMMANDS: &[(&str, &str)] = &[
     ("no mail is sent", "email_attributes notify_user"),
     (

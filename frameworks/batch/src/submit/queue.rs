@@ -1,4 +1,4 @@
-//! The forms of `queue`: how many jobs, over which items, under which names.
+//! Parses the forms of `queue`: the job count, the items and the variable names.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -11,12 +11,12 @@ use super::lines::{QUEUE_LINE, shorten};
 use super::macros::Macros;
 use super::world::{Kind, World};
 
-/// What one `queue` statement asks for: `count` jobs for each item.
+/// A parsed `queue` statement: `count` jobs for each item.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
     /// Jobs per item.
     pub count: u32,
-    /// Names of the item's parts.
+    /// The variable names for an item's fields.
     pub variables: Vec<String>,
     items: Arc<Items>,
     picked: Picked,
@@ -67,12 +67,12 @@ impl From<Vec<String>> for Items {
 }
 
 impl Plan {
-    /// How many jobs it makes.
+    /// The total number of jobs.
     pub fn jobs(&self) -> usize {
         (self.count as usize).saturating_mul(self.rows())
     }
 
-    /// How many items it has.
+    /// The number of items.
     pub fn rows(&self) -> usize {
         self.picked.len
     }
@@ -176,7 +176,7 @@ pub fn plan(
     })
 }
 
-/// What stands before, at and after `in`, `from` or `matching`.
+/// Splits the arguments at the keyword `in`, `from` or `matching`.
 fn split(arguments: &str) -> Option<(&str, Source, &str)> {
     let mut at = 0;
     for word in arguments.split_inclusive(char::is_whitespace) {
@@ -184,7 +184,7 @@ fn split(arguments: &str) -> Option<(&str, Source, &str)> {
         at += word.len();
         let bare = word.trim_end();
         let (bare, end) = match bare.find('[') {
-            // `in[1:]` without a blank.
+            // `in[1:]` without a space.
             Some(cut) => (bare.get(..cut)?, begin + cut),
             None => (bare, begin + bare.len()),
         };
@@ -271,7 +271,7 @@ struct Slice {
 }
 
 impl Slice {
-    /// Which of `n_items` it picks.
+    /// Applies the slice to a list of `n_items` items.
     fn pick(self, n_items: usize) -> Picked {
         let len = i64::try_from(n_items).unwrap_or(i64::MAX);
         let at = |n: i64| if n < 0 { len.saturating_add(n) } else { n };
@@ -359,7 +359,7 @@ fn listed(
         .transpose()
 }
 
-/// Words between blanks and commas, from the line or from the list.
+/// The words of the line or the list, separated by whitespace and commas.
 fn words(
     line: usize,
     rest: &str,
@@ -377,7 +377,7 @@ fn words(
     Ok(out)
 }
 
-/// Lines, from a file or from the list.
+/// The lines of a file or of the list.
 fn rows(
     line: usize,
     rest: &str,
@@ -410,11 +410,12 @@ fn rows(
     }
 }
 
-/// What programs put between the parts of an item, which may then hold blanks and commas.
+/// The separator that programs put between an item's fields, which may then contain spaces and
+/// commas.
 const UNIT_SEPARATOR: char = '\x1F';
 
-/// One item as values of `n` variables: cut at blanks and commas, or at unit separators when there
-/// are any; the last takes the rest.
+/// Splits one item into the values of `n` variables, at unit separators if there are any and
+/// otherwise at whitespace and commas. The last variable takes the rest.
 fn divide<'a>(item: &'a str, n: usize, values: &mut Vec<&'a str>) {
     if has_byte(item, UNIT_SEPARATOR as u8) {
         let parts = item.splitn(n, UNIT_SEPARATOR);
@@ -433,7 +434,7 @@ fn divide<'a>(item: &'a str, n: usize, values: &mut Vec<&'a str>) {
     values.push(rest);
 }
 
-/// Like `contains`, but in whole vectors, which is faster for texts as short as an item.
+/// Like `contains`, but compares 16-byte vectors, which is faster for strings as short as an item.
 #[inline]
 pub(super) fn has_byte(text: &str, byte: u8) -> bool {
     let has = |bytes: &[u8]| bytes.iter().fold(false, |has, one| has | (*one == byte));
@@ -519,7 +520,8 @@ fn walk(
     Ok(())
 }
 
-/// Shell patterns: `*`, `?` and `[a-z]`; linear in both lengths but for one point of return.
+/// Matches a shell pattern with `*`, `?` and `[a-z]`. It is linear in both lengths, except for
+/// backtracking to the last `*`.
 fn glob(pattern: &str, name: &str) -> bool {
     let (pattern, name): (Vec<char>, Vec<char>) =
         (pattern.chars().collect(), name.chars().collect());
@@ -553,7 +555,7 @@ fn glob(pattern: &str, name: &str) -> bool {
     pattern.iter().skip(p).all(|c| *c == '*')
 }
 
-/// Whether the pattern element at `p` takes `c`, and where the next one begins.
+/// Whether the pattern element at `p` matches `c`, and where the next element starts.
 fn one(pattern: &[char], p: usize, c: Option<char>) -> Option<(bool, usize)> {
     let c = c?;
     match pattern.get(p)? {

@@ -1,14 +1,15 @@
 //! Both syntaxes of `arguments` and `environment`.
 //!
-//! Old: words between blanks, `\"` is a quote. New: the whole value in double quotes, single
-//! quotes group, a doubled quote of either kind stands for itself.
+//! In the old syntax, whitespace separates words and `\"` is a quote. In the new syntax, the whole
+//! value is in double quotes, single quotes group words, and a doubled quote of either kind is a
+//! literal quote.
 
 use super::error::SubmitQuoteError;
 
 /// The words of an `arguments` value.
 ///
 /// # Errors
-/// What is wrong with it.
+/// A description of the syntax error.
 pub fn arguments(value: &str) -> Result<Vec<String>, SubmitQuoteError> {
     if let Some(inner) = new_syntax(value)? {
         return words(&inner);
@@ -19,7 +20,7 @@ pub fn arguments(value: &str) -> Result<Vec<String>, SubmitQuoteError> {
 /// The variables of an `environment` value, in order.
 ///
 /// # Errors
-/// What is wrong with it.
+/// A description of the syntax error.
 pub fn environment(value: &str) -> Result<Vec<(String, String)>, SubmitQuoteError> {
     let entries = match new_syntax(value)? {
         Some(inner) => words(&inner)?,
@@ -39,7 +40,7 @@ pub fn environment(value: &str) -> Result<Vec<(String, String)>, SubmitQuoteErro
     entries.into_iter().map(pair).collect()
 }
 
-/// What stands between the outer double quotes; `None` for the old syntax.
+/// The text between the outer double quotes. `None` for the old syntax.
 fn new_syntax(value: &str) -> Result<Option<String>, SubmitQuoteError> {
     let Some(rest) = value.strip_prefix('"') else {
         return Ok(None);
@@ -67,7 +68,7 @@ fn new_syntax(value: &str) -> Result<Option<String>, SubmitQuoteError> {
     Err(SubmitQuoteError::UnclosedDoubleQuote)
 }
 
-/// Words between blanks, grouped by single quotes.
+/// Splits at whitespace, with single quotes for grouping.
 fn words(inner: &str) -> Result<Vec<String>, SubmitQuoteError> {
     let mut out = Vec::new();
     let mut word: Option<String> = None;

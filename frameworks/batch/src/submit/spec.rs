@@ -1,10 +1,10 @@
-//! Job descriptions as a template and what a job changes to it.
+//! Job descriptions as a template plus per-job changes.
 
 use allotment_proto::allot::JobSpec;
 
 macro_rules! fields {
     ($($number:literal $field:ident),* $(,)?) => {
-        /// What `spec` changes to `template`; `None` when nothing.
+        /// The changes that turn `template` into `spec`. `None` if they are equal.
         pub fn difference(template: &JobSpec, spec: JobSpec) -> Option<JobSpec> {
             if *template == spec {
                 return None;
@@ -19,7 +19,7 @@ macro_rules! fields {
             Some(changes)
         }
 
-        /// The job that `changes` makes of `template`.
+        /// Applies `changes` to `template`.
         pub fn overlay(template: &JobSpec, changes: &JobSpec) -> JobSpec {
             let mut spec = template.clone();
             $(if changes.$field.is_some() {
@@ -32,7 +32,7 @@ macro_rules! fields {
     };
 }
 
-// `user`, `spool` and `dag_log` are the template's alone.
+// `user`, `spool` and `dag_log` can only be set in the template.
 fields! {
     1 executable,
     2 arguments,
@@ -85,9 +85,9 @@ fields! {
     53 java,
 }
 
-/// Stands for a job's number where a million jobs differ in nothing else.
+/// The placeholder for a job's proc number, used when many jobs differ in nothing else.
 pub const PROC: &str = "#pRoCiD#";
-/// What `$(Node)` is until the nodes of a parallel job start, as in HTCondor.
+/// The placeholder for `$(Node)` until the nodes of a parallel job start, as in HTCondor.
 pub const NODE: &str = "#pArAlLeLnOdE#";
 
 /// Whether the jobs of a cluster with this template are materialized on demand.
@@ -104,7 +104,7 @@ pub fn of_proc(template: &JobSpec, changes: Option<&JobSpec>, proc: u32) -> JobS
     spec
 }
 
-/// What one node of a job runs.
+/// The description of one node of a parallel job.
 pub fn of_node(mut spec: JobSpec, node: u32) -> JobSpec {
     let Some(parallel) = spec.parallel.take() else {
         return spec;

@@ -1,4 +1,4 @@
-//! What the values of commands mean: truth, sizes, names of modes.
+//! Parses the values of commands: booleans, sizes and mode names.
 
 use allotment_classads::Expression;
 use allotment_proto::allot::FileTransfer;
@@ -60,7 +60,8 @@ pub(super) fn when(value: &str) -> Result<When, SubmitValueError> {
     }
 }
 
-/// A ClassAd expression, as it was written; `None`: it says `nothing`.
+/// Validates a ClassAd expression and returns it as written. `None` if it equals one of the
+/// `nothing` values.
 pub(super) fn expression(text: &str, nothing: &[&str]) -> Result<Option<String>, SubmitValueError> {
     let text = text.trim();
     if nothing.iter().any(|known| text.eq_ignore_ascii_case(known)) {
@@ -75,7 +76,7 @@ pub(super) fn expression(text: &str, nothing: &[&str]) -> Result<Option<String>,
     }
 }
 
-/// Thousandths of a core.
+/// Parses a number of cores into thousandths of a core.
 pub(super) fn cpus(value: &str) -> Result<u64, SubmitValueError> {
     const CPUS_MAX: f64 = 1_000_000.0;
     let number = arith::evaluate(value).map(arith::Number::as_f64);
@@ -122,7 +123,7 @@ fn size(value: &str, unit: u64, least: f64) -> Result<u64, SubmitValueError> {
     Ok(size as u64)
 }
 
-/// A positive amount in parts of `1 / parts`, rounded up; `None`: it is none.
+/// Parses a positive amount in units of `1 / parts`, rounded up. `None` if it is invalid.
 pub fn whole(value: &str, parts: f64) -> Option<u64> {
     const MOST: f64 = 1e15;
     let number = value.trim().parse::<f64>().ok()? * parts;
@@ -134,7 +135,7 @@ pub fn whole(value: &str, parts: f64) -> Option<u64> {
     (number > 0.0 && number <= MOST).then(|| number.ceil() as u64)
 }
 
-/// An integer between two others; `1.0` is one, too.
+/// Parses an integer in a range. `1.0` counts as an integer.
 pub(super) fn integer(value: &str, low: i64, high: i64) -> Result<i64, SubmitValueError> {
     let number = arith::evaluate(value).filter(|number| number.as_f64().fract() == 0.0);
     let number = number.and_then(arith::Number::as_i64);
@@ -146,10 +147,10 @@ pub(super) fn integer(value: &str, low: i64, high: i64) -> Result<i64, SubmitVal
     })
 }
 
-/// An amount of memory in MiB, as `request_memory` has it: `512`, `16g`, `1.5 GB`.
+/// Parses an amount of memory into MiB, in the syntax of `request_memory`: `512`, `16g`, `1.5 GB`.
 ///
 /// # Errors
-/// What is wrong with it.
+/// A description of the problem.
 pub fn memory_mib(value: &str) -> Result<u64, SubmitValueError> {
     size(value, 1024, 1.0)
 }

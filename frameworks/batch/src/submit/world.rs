@@ -1,4 +1,4 @@
-//! What a submit file may look at on the submitting machine.
+//! The parts of the submitting machine that a submit file can access.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use allotment_types::text;
 
 use super::queue::Items;
 
-/// What kind of thing a path names.
+/// The kind of file that a path names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// A regular file, or anything else that can be read.
@@ -20,9 +20,9 @@ pub enum Kind {
     Directory,
 }
 
-/// A machine as submit files see it; tests make one up.
+/// The submitting machine as submit files see it. Tests provide a fake.
 pub trait World {
-    /// The folder that relative paths start in, absolute.
+    /// The absolute directory against which relative paths resolve.
     fn folder(&self) -> &Path;
     /// One environment variable.
     fn variable(&self, name: &str) -> Option<String>;
@@ -31,37 +31,37 @@ pub trait World {
     /// The text of a file.
     ///
     /// # Errors
-    /// What the system says.
+    /// The underlying I/O error.
     fn read(&self, path: &Path) -> io::Result<String>;
     /// The lines of a file, as the items of `queue ... from`.
     ///
     /// # Errors
-    /// What the system says.
+    /// The underlying I/O error.
     fn items(&self, path: &Path) -> io::Result<Arc<Items>> {
         Ok(Arc::new(Items::lines(self.read(path)?)))
     }
-    /// The first `n` bytes of a file, or all that it has.
+    /// The first `n` bytes of a file, or fewer if it is shorter.
     ///
     /// # Errors
-    /// What the system says.
+    /// The underlying I/O error.
     fn head(&self, _path: &Path, _n: usize) -> io::Result<Vec<u8>> {
         Ok(Vec::new())
     }
-    /// Whether the permissions of a file let anybody start it.
+    /// Whether a file has any execute permission bit.
     fn is_executable(&self, _path: &Path) -> bool {
         true
     }
-    /// What a path names; `None` when there is nothing.
+    /// The kind of file at a path. `None` if it does not exist.
     fn kind(&self, path: &Path) -> Option<Kind>;
-    /// The names in a folder.
+    /// The names in a directory.
     ///
     /// # Errors
-    /// What the system says.
+    /// The underlying I/O error.
     fn list(&self, folder: &Path) -> io::Result<Vec<String>>;
-    /// What a command prints that a shell runs in [`Self::folder`].
+    /// Runs a shell command in [`Self::folder`] and returns its output.
     ///
     /// # Errors
-    /// It cannot be started, or fails; with what it says of that.
+    /// The command cannot be started or fails. The error includes its standard error.
     fn run(&self, command: &str) -> io::Result<String>;
     /// Seconds since the Unix epoch at submission.
     fn time(&self) -> i64;
@@ -87,7 +87,7 @@ pub struct Machine {
 type List = (PathBuf, Arc<Items>);
 
 impl Machine {
-    /// With relative paths starting in `folder`, which must be absolute.
+    /// Creates an instance that resolves relative paths against `folder`, which must be absolute.
     pub fn new(folder: PathBuf, now: jiff::Timestamp) -> Self {
         Self {
             folder,
@@ -98,7 +98,7 @@ impl Machine {
         }
     }
 
-    /// With these variables beside those of the process.
+    /// Adds these variables to those of the process.
     #[must_use]
     pub fn with_variables(mut self, set: &[(String, String)]) -> Self {
         self.set.extend(set.iter().cloned());
@@ -123,7 +123,8 @@ impl World for Machine {
             Some((name.into_string().ok()?, value.into_string().ok()?))
         };
         let mut all: BTreeMap<_, _> = std::env::vars_os().filter_map(text).collect();
-        // A job that submits others, as a graph does, keeps to itself what it was told about its own run.
+        // A job that submits other jobs, as a DAG does, must not pass on the variables of its own
+        // run.
         if all.contains_key("_CONDOR_SCRATCH_DIR") {
             all.retain(|name, _| !crate::core::is_of_run(name));
         }

@@ -1,5 +1,5 @@
-//! Jobs in containers: from submit files as people write them to what an agent is told, and what
-//! becomes of a job whose image is on its way or cannot be had.
+//! Container jobs: from submit files to the tasks sent to agents, and the handling of images that
+//! are being pulled or are unavailable.
 
 use crate::common::{Queue, key, update};
 use allotment_batch::core::{Action, Input};
@@ -34,7 +34,7 @@ fn submitted(text: &str) -> Queue {
     queue
 }
 
-/// What the first job of a submit file becomes on an agent.
+/// The task that is launched for the first job of a submit file.
 fn launched(text: &str) -> Task {
     submitted(text).offer(AGENT).remove(0)
 }
@@ -52,7 +52,7 @@ fn words(words: &[&str]) -> Command {
     }
 }
 
-/// Where a volume is, and the text in it or where it comes from.
+/// A volume's container path, and its text content or source path.
 fn volume(volume: &mesos::Volume) -> (&str, String) {
     let source = volume.source.as_ref();
     let secret = source.and_then(|source| source.secret.as_ref()?.value.as_ref());

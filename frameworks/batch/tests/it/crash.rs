@@ -1,9 +1,9 @@
-//! The queue and its database through crashes: whatever is cut off where, every job is recorded
+//! Crash tests for the queue and its database: wherever a crash happens, every job is recorded
 //! complete exactly once, in the history and in the event log.
 //!
-//! One process life after the other runs against the same folder and the same imaginary agent.
-//! Each life ends at a random point: before the write, after the write but before the effects,
-//! between the effects, or with a torn end of the event log.
+//! Successive processes run against the same directory and the same simulated agent. Each one
+//! crashes at a random point: before the write, after the write but before the effects, between the
+//! effects, or with a torn end of the event log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -17,7 +17,7 @@ use allotment_proto::allot::JobSpec;
 use allotment_types::{Random, TaskId, Timestamp};
 use bytes::Bytes;
 
-/// The agent and the master, which outlive the queue's process.
+/// The simulated agent and master, which outlive the queue's process.
 #[derive(Default)]
 struct World {
     live: BTreeSet<TaskId>,
@@ -35,7 +35,7 @@ impl World {
         self.unacknowledged.push(update);
     }
 
-    /// Hears a call and answers what the master would answer by itself.
+    /// Receives a call and returns the updates that the master would send on its own.
     fn hear(&mut self, call: Call) -> Vec<Update> {
         match call {
             Call::Accept { tasks, .. } => {
@@ -80,7 +80,7 @@ impl World {
     }
 }
 
-/// What happens at one turn.
+/// The fault that is injected into one turn.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fate {
     Well,
@@ -120,7 +120,7 @@ impl Life<'_> {
         let before = std::fs::metadata(self.log).map_or(0, |m| m.len());
         self.store.commit(effects.persist).unwrap();
         if fate == Fate::TornLog {
-            // Power was cut while the text went out: any part of it may be there.
+            // Power was lost during the write, so any part of the text may be in the file.
             let after = std::fs::metadata(self.log).map_or(0, |m| m.len());
             if after > before {
                 let keep = before + self.random.below(after - before + 1);
@@ -178,7 +178,7 @@ impl Life<'_> {
                     return Ok(());
                 }
             }
-            // Tasks end, some of them badly; an agent forgets one now and then.
+            // Tasks end, some with failures, and occasionally the agent loses one.
             let live: Vec<TaskId> = self.world.live.iter().cloned().collect();
             for task in live {
                 match self.random.below(12) {
@@ -198,7 +198,7 @@ impl Life<'_> {
                     _ => {}
                 }
             }
-            // The first unacknowledged update of each task is sent again and again.
+            // The first unacknowledged update of each task is retried.
             let mut seen = BTreeSet::new();
             for update in &self.world.unacknowledged {
                 if seen.insert(update.task.clone()) && self.random.below(2) == 0 {
@@ -212,7 +212,7 @@ impl Life<'_> {
     }
 }
 
-/// How often each job has its 005 in the log.
+/// The number of 005 events of each job in the log.
 fn completions(log: &str) -> BTreeMap<String, u32> {
     let mut counts = BTreeMap::new();
     for line in log.lines().filter(|line| line.starts_with("005 ")) {
@@ -310,7 +310,8 @@ fn the_history_forgets_the_oldest_ends_but_never_those_of_an_unfinished_cluster(
         end.sandbox = Some(crate::common::files(&[]));
         step(&mut core, Input::Update(end));
     }
-    // Cluster 1 has ended and is cut; of cluster 2 all nine stay until its last job has ended.
+    // Cluster 1 has ended and is pruned. All nine entries of cluster 2 stay until its last job has
+    // ended.
     let (past, _) = store.reader().history(&Default::default(), 100).unwrap();
     assert_eq!(past.len(), 9);
     assert!(past.iter().all(|past| past.key.cluster == 2));

@@ -1,9 +1,9 @@
-//! HTCondor's own reader takes the event log of `scenarios.rs`.
+//! Checks that HTCondor's own reader parses the event log of `scenarios.rs`.
 //!
-//! The reader comes with the Python package `htcondor`, installed once into a virtual environment
-//! under `target/`; that takes python3 with its venv module (`test.sh --full` installs both) and a way to
-//! the package index, and the test fails without them. `ALLOT_HTCONDOR_PYTHON` names an
-//! interpreter that has the package already.
+//! The reader comes with the Python package `htcondor`, which is installed once into a virtual
+//! environment under `target/`. That requires python3 with its venv module (`test.sh --full`
+//! installs both) and access to the package index, and the test fails without them.
+//! `ALLOT_HTCONDOR_PYTHON` names an interpreter that already has the package.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -14,7 +14,7 @@ use allotment_types::Timestamp;
 
 const READER: &str = "htcondor==24.0.24";
 
-/// An interpreter that has the reader, made unless it is there.
+/// A Python interpreter that has the reader. Its environment is created if it is missing.
 fn python() -> PathBuf {
     if let Some(given) = std::env::var_os("ALLOT_HTCONDOR_PYTHON") {
         return given.into();
@@ -26,7 +26,7 @@ fn python() -> PathBuf {
         .env("CONDOR_CONFIG", "/dev/null")
         .output();
     if !has.is_ok_and(|output| output.status.success()) {
-        // What an interrupted installation left is of no use.
+        // Remove the remains of an interrupted installation.
         let _none = std::fs::remove_dir_all(&venv);
         let made = Command::new("python3")
             .args(["-m", "venv"])

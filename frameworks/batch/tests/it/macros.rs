@@ -26,7 +26,7 @@ fn jobs(text: &str) -> Vec<JobSpec> {
     runs.zip(0..).map(job).collect()
 }
 
-/// The value of `probe` in each job, between bars.
+/// The value of `probe` in each job, separated by `|`.
 fn values(probe: &str, statements: &str) -> String {
     let value = |job: JobSpec| {
         job.attributes

@@ -1,4 +1,4 @@
-//! What jobs do by themselves as their submitters said, and what they share.
+//! Job policies, concurrency limits and fair share.
 
 mod edits;
 mod factory;
@@ -15,7 +15,7 @@ use allotment_framework_sdk::api::{Reason, TaskState};
 use allotment_proto::allot::{JobSelection, JobSpec, TaskExit};
 use allotment_types::{Attribute, AttributeValue, Fixed};
 
-/// The jobs of a submit file with these lines.
+/// Submits the jobs of a submit file with these lines.
 fn submitted(queue: &mut Queue, lines: &str) {
     let machine = Machine::new("/tmp".into(), jiff::Timestamp::UNIX_EPOCH);
     let text = format!("executable = /bin/true\n{lines}\n");
@@ -35,7 +35,7 @@ fn hold_code(queue: &Queue) -> Option<u32> {
     queue.core.show(key(1, 0)).unwrap().hold_code
 }
 
-/// Runs the only job once, to this exit code.
+/// Runs the only job once, with this exit code.
 fn run(queue: &mut Queue, code: i32) -> String {
     let task = queue.offer("cpus:1; mem:4096; gpus:1").remove(0);
     queue.update(exited(&task.id, code));
@@ -103,11 +103,11 @@ fn periodic_policies_are_looked_at_every_quarter_minute() {
     queue.offer("cpus:1; mem:128");
     wait(&mut queue, 20);
     assert_eq!(queue.state(1, 0), "gone");
-    // One more reconciliation looks for what the job may have left.
+    // One more reconciliation checks for tasks that the job may have left.
     wait(&mut queue, 60);
     assert_eq!(queue.core.next_deadline(), None);
 
-    // Whoever holds a job himself releases it himself.
+    // A job that a user held is released only by a user.
     let mut queue = Queue::new();
     submitted(
         &mut queue,
@@ -142,7 +142,7 @@ fn a_job_that_needs_more_memory_than_it_asked_for_gets_it() {
     assert_eq!((view.state.as_str(), view.memory_mib), ("idle", 2048));
     assert_eq!(exceeded(&mut queue).state, "held");
 
-    // The idiom from before there was a command for it.
+    // The older idiom, which predates the command.
     let mut queue = Queue::new();
     submitted(
         &mut queue,
@@ -267,7 +267,7 @@ fn a_run_can_be_ended_and_an_attribute_set() {
     let view = queue.core.show(key(1, 0)).unwrap();
     assert_eq!(view.attributes.len(), 1);
     assert_eq!(view.attributes[0].value, "2");
-    // An exit after that is of a run that is not this job's any more.
+    // A later exit belongs to a run that is no longer the job's current one.
     let late = Update {
         exit: Some(TaskExit::default()),
         ..exited(&task.id, 0)
@@ -276,14 +276,14 @@ fn a_run_can_be_ended_and_an_attribute_set() {
     assert_eq!(queue.state(1, 0), "idle");
 }
 
-/// A cluster of so many endless jobs of this owner.
+/// Submits a cluster of `jobs` jobs that never end, for this owner.
 fn owned(queue: &mut Queue, owner: &str, jobs: u32) {
     let mut request = crate::common::cluster(crate::common::spec(), jobs);
     owner.clone_into(&mut request.clusters[0].owner);
     queue.step(Input::Submit { ticket: 0, request });
 }
 
-/// How many cores each account has.
+/// The number of cores that each account uses.
 fn cores(queue: &Queue) -> Vec<(String, f64)> {
     let accounts = queue.core.accounts().into_iter();
     accounts

@@ -1,4 +1,4 @@
-//! What submit files are refused for, and that no text makes the parser fall over.
+//! Errors in submit files, and robustness of the parser against arbitrary text.
 
 use allotment_batch::submit::{self, Machine, Submission, SubmitError};
 use proptest::prelude::*;

@@ -1,4 +1,4 @@
-//! The queue's promises, as stories over its pure core.
+//! Scenario tests of the queue's invariants, on its pure core.
 
 use std::path::Path;
 use std::time::Duration;
@@ -58,7 +58,7 @@ fn an_offer_that_fits_nothing_is_declined_and_a_new_job_that_fits_revives() {
     );
 }
 
-/// Which jobs the queue said to wait, each time that it said so.
+/// The idle jobs in each demand report that the queue sent.
 fn said(queue: &mut Queue) -> Vec<Vec<(String, u32)>> {
     let calls = queue.calls().into_iter();
     let said = calls.filter_map(|call| match call {
@@ -135,7 +135,7 @@ fn jobs_go_where_their_requirements_hold_and_first_where_they_like_it() {
         });
         launched.collect::<Vec<_>>()
     };
-    // The first has no such card and gets the job that wants none; the second is too small.
+    // The first machine has no such GPU and gets the job that needs none. The second is too small.
     let poor = vec![machine(1, "8000", "none"), machine(2, "3999", "a100")];
     assert_eq!(launched(&mut queue, poor), [("A1".to_owned(), 1)]);
     let good = vec![machine(3, "4000", "a100"), machine(4, "9000", "a100")];
@@ -235,7 +235,7 @@ fn a_lost_run_goes_back_to_idle_and_gets_a_task_id_of_its_own() {
     let second = queue.offer("cpus:1; mem:128").remove(0);
     assert_ne!(first.id, second.id);
     assert!(second.id.as_str().starts_with("1.0.2-"));
-    // The agent comes back and the first run is still there: it must not go on.
+    // The agent returns with the first run, which must be killed.
     queue.calls();
     queue.update(update(&first.id, TaskState::TaskRunning));
     assert!(
@@ -698,7 +698,7 @@ fn every_step_of_a_logged_job_is_in_its_event_log() {
     );
 }
 
-/// The runs that are asked about by name.
+/// The tasks that the queue reconciles explicitly.
 fn asked(queue: &mut Queue) -> Vec<String> {
     let calls = queue.calls().into_iter();
     let tasks = calls.filter_map(|call| match call {
@@ -718,7 +718,7 @@ fn a_run_that_a_restarted_master_is_silent_about_is_asked_about_until_it_answers
     queue.calls();
     queue.step(Input::Subscribed(framework()));
     assert_eq!(asked(&mut queue), [task.as_str()]);
-    // The master waits for the run's agent, and until that is back every answer would be wrong.
+    // The master waits for the run's agent, and cannot answer correctly until it is back.
     for pause in [1, 2, 4, 8, 16, 30, 30] {
         let at = queue.core.next_deadline().unwrap();
         assert!(at.since(queue.now) <= Duration::from_secs(pause));

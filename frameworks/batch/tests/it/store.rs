@@ -1,4 +1,5 @@
-//! The database beside crashes: what earlier versions wrote, and event logs that cannot be written.
+//! Database tests other than crashes: formats of earlier versions, and event logs that cannot be
+//! written.
 
 use std::fs;
 use std::io::Read as _;
@@ -62,7 +63,7 @@ fn a_queue_of_format_1_opens_whole() {
     );
     let shown = core.show(key(2, 1)).unwrap();
     assert_eq!(shown.attributes[0].value, "\"fixture\"");
-    // And it goes on as a queue of today.
+    // It then keeps working as a current queue.
     let _subscribed = core.step(now, Input::Subscribed(framework()));
     let released = core.step(
         now,
@@ -83,7 +84,7 @@ fn a_queue_of_format_1_opens_whole() {
     assert_eq!(Core::recover(settings(), durable, now).idle(), 2);
 }
 
-/// The format that the queue in `folder` says it has.
+/// The format version that is stored in the queue in `folder`.
 fn mark(folder: &Path) -> Option<u32> {
     let db = redb::Database::open(folder.join("queue.redb")).unwrap();
     let meta = db.begin_read().unwrap().open_table(META).unwrap();
@@ -160,7 +161,7 @@ fn events_that_a_log_cannot_take_come_as_soon_as_it_can() {
     let log = folder.path().join("l");
     let data = folder.path().join("data");
     let (mut store, _) = Store::open(&data, 5).unwrap();
-    // A disk that is full, as far as anybody can tell.
+    // Simulate a full disk.
     std::os::unix::fs::symlink("/dev/full", &log).unwrap();
     store.commit(vec![text(&log, "one")]).unwrap();
     store.commit(vec![text(&log, "two")]).unwrap();

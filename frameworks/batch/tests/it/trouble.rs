@@ -1,4 +1,4 @@
-//! What goes wrong around jobs and is no fault of theirs, as stories over the queue's pure core.
+//! Scenario tests of failures that are not the job's fault, on the queue's pure core.
 
 use std::time::Duration;
 
@@ -124,14 +124,14 @@ fn output_that_is_lost_with_its_agent_is_made_again() {
     assert_eq!(queue.state(1, 0), "running");
     queue.step(Input::AgentLost("A1".parse().unwrap()));
     assert_eq!(queue.state(1, 0), "idle");
-    // The same, heard from a master that was asked after a while without one.
+    // The same, reported through reconciliation after a period without a master.
     let mut queue = Queue::new();
     let task = ended(&mut queue);
     queue.update(update(&task, TaskState::TaskFinished));
     assert_eq!(queue.state(1, 0), "running", "it was said again");
     queue.update(crate::common::lost(&task, Reason::Reconciliation));
     assert_eq!(queue.state(1, 0), "idle");
-    // Its agent is there, but has cleaned up.
+    // The agent is connected, but has deleted the sandbox.
     let mut queue = Queue::new();
     let task = ended(&mut queue);
     queue.step(Input::Transferred {
@@ -214,7 +214,7 @@ fn a_job_that_was_held_for_its_memory_can_be_given_more() {
     assert_eq!(edit(&mut queue, more), acted(0, 1));
     queue.act(Action::Release, &[1]);
     assert!(queue.offer("cpus:1; mem:511").is_empty());
-    // Idle jobs change their place, too.
+    // Editing an idle job also moves it in the idle queue.
     let less = JobSpec {
         memory_mib: Some(256),
         ..JobSpec::default()
@@ -254,7 +254,8 @@ fn a_job_that_says_how_long_it_runs_starts_where_it_can_end() {
     offer.unavailability = Some(away_at(queue.now + Duration::from_secs(700)));
     queue.step(Input::Offers(vec![offer]));
     assert_eq!(queue.launched().len(), 1);
-    // Operators who plan an absence hear who will be gone by then.
+    // For a planned maintenance window, the queue reports whether it will have vacated the agent by
+    // then.
     let ask = |queue: &mut Queue, agent: &str, secs| {
         queue.step(Input::InverseOffers(vec![InverseOffer {
             id: "O9".parse().unwrap(),

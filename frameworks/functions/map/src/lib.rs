@@ -22,7 +22,7 @@ const VARIABLE: &str = "ALLOT_MAP_FUNCTION";
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// This input panicked, crashed or timed out in all its attempts. The map goes on.
+    /// This input panicked, crashed or timed out in all its attempts. The map continues.
     #[error("an input failed: {0}")]
     Input(String),
     /// A value does not survive JSON, as NaN does not.

@@ -14,14 +14,14 @@ const fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// With the function `f` in the role `eng`.
+/// A test cluster with the function `f` in the role `eng`.
 fn site(n_agents: usize) -> Site {
     let mut site = Site::new(1, n_agents);
     site.define("f", "eng", |_| {});
     site
 }
 
-/// The same, with a backlog and a worker on every core of two agents.
+/// A test cluster with a backlog and a worker on every core of two agents.
 fn busy_site() -> Site {
     let mut site = site(2);
     site.enqueue("f", 100);

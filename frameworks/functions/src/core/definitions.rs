@@ -22,7 +22,7 @@ const ROLES_MAX: usize = 999;
 pub(crate) struct Change {
     /// The core sets its id, revision and time.
     pub(crate) function: Stored,
-    /// What the caller saw. The change fails if that is no longer current.
+    /// The version that the caller read. The change fails if that is no longer current.
     pub(crate) previous: Option<Arc<Stored>>,
     /// The contents of each newly watched directory and bucket, by [`super::watch_key`].
     pub(crate) baselines: BTreeMap<String, Entries>,

@@ -1,4 +1,4 @@
-//! What users see of a function, and why it waits or fails.
+//! The views of a function, and why it waits or fails.
 
 use allotment_framework_sdk::Timestamp;
 use allotment_framework_sdk::proto::pools::is_model;

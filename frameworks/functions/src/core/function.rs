@@ -1,4 +1,4 @@
-//! One function: what is stored, what waits, and who works on it.
+//! One function: its stored definition, its waiting work and its workers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub(crate) struct Stored {
     pub(crate) revision: u64,
     /// Its role is always set.
     pub(crate) definition: Definition,
-    /// Who changed it last.
+    /// The user who changed it last.
     pub(crate) owner: Option<String>,
     /// The account of its workers; `None`: the framework's user.
     pub(crate) host_user: Option<String>,

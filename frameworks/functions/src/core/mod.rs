@@ -2,7 +2,8 @@
 //!
 //! - `function`: one function's state. `definitions`: creating, changing and deleting it.
 //! - `dispatch`: calls and maps, and their batches. `events`: the durable queue.
-//! - `workers`: a worker's life. `launch`: its task. `scaling`: how many. `placement`: where.
+//! - `workers`: a worker's lifecycle. `launch`: its task. `scaling`: the number of workers.
+//!   `placement`: their agents.
 //! - `sharing`: when workers make way for other work.
 //! - `triggers`: schedules, directories and buckets. `explain`: views and `allot why`.
 
@@ -45,7 +46,7 @@ use crate::runtimes::Runtimes;
 
 const FRAMEWORK_KEY: &str = "framework";
 
-/// What the core is told at its start.
+/// The core's startup settings.
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {
     /// Where workers connect, as `http://host:port`.
@@ -92,14 +93,14 @@ pub(crate) type Response = Result<Outcome, Failure>;
 #[derive(Debug)]
 pub(crate) enum Notice {
     Received(Peer, Frame),
-    /// So many bytes of results have left for the client of a map.
+    /// This many bytes of results were sent to the client of a map.
     Delivered(Peer, usize),
     Closed(Peer),
     Scanned {
         scan: Scan,
         result: Result<Entries, TriggerScanError>,
     },
-    /// An S3 server says that this key of this bucket has changed.
+    /// An S3 server reports that this key of this bucket has changed.
     Hint {
         bucket: String,
         key: String,
@@ -130,7 +131,7 @@ pub(crate) struct Counters {
     pub(crate) launches: u64,
 }
 
-/// What all functions use, and the output of the current turn.
+/// The state shared by all functions, and the output of the current turn.
 #[derive(Debug)]
 struct Shared {
     now: Timestamp,
@@ -174,7 +175,7 @@ pub(crate) struct Core {
     buckets: BTreeMap<String, BTreeSet<String>>,
     /// The number of functions in each role.
     roles: BTreeMap<Role, usize>,
-    /// The functions that must be looked at before the turn ends.
+    /// The functions that must be re-evaluated before the turn ends.
     dirty: BTreeSet<String>,
     deadlines: BTreeSet<(Timestamp, String)>,
     surveying: Surveying,
@@ -306,7 +307,7 @@ impl Core {
         }
     }
 
-    /// A function that is about to change, with what it needs for that.
+    /// Marks a function as changed, and returns it with the shared state.
     fn touch(&mut self, name: &str) -> Option<(&mut Function, &mut Shared)> {
         let function = self.functions.get_mut(name)?;
         if !self.dirty.contains(name) {

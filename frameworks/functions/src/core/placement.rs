@@ -22,7 +22,7 @@ impl Shared {
             .map(|(id, _)| id)
     }
 
-    /// Takes note of what a function wants now. `before` is what it wanted.
+    /// Records a function's current demand for workers. `before` is its previous demand.
     pub(super) fn on_wanted(&mut self, function: &Function, before: usize) {
         let names = self.wanting.entry(function.role.clone()).or_default();
         if function.scaling.wanted == 0 {

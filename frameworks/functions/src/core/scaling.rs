@@ -10,7 +10,7 @@ use super::workers::{Phase, Worker};
 
 /// About the time that a worker needs to start. A backlog that is shorter needs no new one.
 const HORIZON: Duration = Duration::from_millis(100);
-/// How often a function with a backlog is looked at, and one that is waiting for resources.
+/// How often a function is re-evaluated while it has a backlog or waits for resources.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// How long a function waits for an offer before another one gives up a worker for it.
 const PATIENCE: Duration = Duration::from_millis(250);

@@ -12,7 +12,7 @@ use super::function::Function;
 use super::workers::{Phase, Worker};
 use super::{Core, Effect};
 
-/// How often the master is asked what waits, while a function has workers to spare.
+/// How often the master is queried for waiting work, while a function has workers to spare.
 const SURVEY_EVERY: Duration = Duration::from_secs(1);
 /// A worker that has been idle for so long goes to any work that waits.
 const IDLE_MIN: Duration = Duration::from_secs(1);
@@ -23,7 +23,7 @@ const TURN_STARTS: u32 = 20;
 /// One in so many busy workers leaves at a time, so that the shares do not overshoot.
 const STEP: usize = 8;
 
-/// What the master says of the whole cluster.
+/// The master's report of the cluster's waiting work and shares.
 #[derive(Debug, Default)]
 pub(crate) struct Survey {
     pub(crate) blocked: Vec<Blocked>,
@@ -70,7 +70,7 @@ impl Function {
 }
 
 impl Core {
-    /// A function has more than one worker.
+    /// Schedules a survey, because a function has more than one worker.
     pub(super) fn schedule_survey(&mut self) {
         if self.surveying == Surveying::Off {
             self.surveying = Surveying::At(self.shared.now + SURVEY_EVERY);

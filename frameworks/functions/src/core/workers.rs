@@ -1,4 +1,4 @@
-//! A worker's life: its start, its reports, and what happens to its batch when it ends.
+//! A worker's lifecycle: its start, its reports, and what happens to its batch when it ends.
 //!
 //! Workers are soft state. A new leader kills the tasks that it does not know.
 

@@ -1,4 +1,4 @@
-//! What every API does for a caller: finds a function, stores code, and defines a function.
+//! The operations common to all APIs: finding a function, storing code, and defining a function.
 //!
 //! `view` in a function's role shows it without its environment. Everything else needs `run` there.
 

@@ -65,7 +65,8 @@ pub(super) async fn open(
         }
     }
     let response = Response::new(outgoing_body(leader.handle.clone(), peer.clone(), outgoing));
-    // In a task of its own, so that the core hears of the end even if the client leaves at once.
+    // Use a separate task, so that the core is notified of the end even if the client disconnects
+    // at once.
     let (verdict, admitted) = oneshot::channel();
     tokio::spawn(async move {
         let connect = Request::On(Arc::clone(&function), Action::Connect(peer.clone()));

@@ -127,7 +127,7 @@ impl Functions {
     }
 }
 
-/// What the request handlers of one term share.
+/// The state shared by the request handlers of one term.
 #[derive(Debug)]
 struct State {
     settings: Settings,
@@ -137,7 +137,7 @@ struct State {
     repeats: invoke::Repeats,
 }
 
-/// What effects act on.
+/// The resources that effects act on.
 struct Edge {
     cluster: Cluster,
     links: Arc<Links>,

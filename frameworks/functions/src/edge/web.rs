@@ -24,7 +24,8 @@ pub(super) fn routes(routes: Routes<Functions>) -> Routes<Functions> {
         .call("/v1/s3-events", Access::Public, post(notify))
 }
 
-/// Anybody may send this: it only brings forward a listing, with the function's own credentials.
+/// This needs no authentication: it only triggers an earlier listing, with the function's own
+/// credentials.
 async fn notify(leader: Leader, request: Request) -> Result<StatusCode, Failure> {
     let (head, body) = request.into_parts();
     let body = read_body(&head.headers, body, EVENT_LEN_MAX).await?;

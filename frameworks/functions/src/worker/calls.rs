@@ -93,7 +93,7 @@ impl Calls {
         if !std::mem::replace(&mut batch.has_polled, true) {
             self.changed.notify_one();
         }
-        // Large results are reported before the batch goes on.
+        // Large results are reported before the batch continues.
         if batch.current.is_none() && batch.outcomes_len < BATCH_LEN {
             let item = batch.queue.pop_front()?;
             batch.serial += 1;

@@ -32,10 +32,10 @@ pub(crate) const ARCHIVE: &str = "code.zip";
 pub(crate) const UNREACHABLE: u8 = 121;
 /// How long a runtime may take to start, beside the function's timeout. As on Lambda.
 pub(crate) const INIT_TIME: Duration = Duration::from_secs(10);
-/// Lambda's words.
+/// Lambda's message for a killed runtime.
 pub(crate) const KILLED_MESSAGE: &str = "Runtime exited with error: signal: killed";
 
-/// What the framework tells a worker.
+/// The settings that the framework passes to a worker.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Orders {
     pub(crate) url: String,
@@ -50,7 +50,7 @@ pub(crate) struct Orders {
     pub(crate) client: Client,
 }
 
-/// What takes the calls.
+/// The kind of program that handles the calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Client {
@@ -73,7 +73,7 @@ struct Program {
     root: Option<PathBuf>,
 }
 
-/// Lambda's words.
+/// Lambda's message for a timeout.
 pub(crate) fn timeout_message(timeout: Duration) -> String {
     format!("Task timed out after {:.2} seconds", timeout.as_secs_f64())
 }

@@ -36,7 +36,7 @@ struct Supervisor {
     logged: Option<Item>,
     is_announced: bool,
     is_leaving: bool,
-    /// The next report. It is sent when it has news, or the batch is finished.
+    /// The next report. It is sent when it has changes, or the batch is finished.
     report: Frame,
     exit_code: Option<u8>,
 }
@@ -181,7 +181,8 @@ impl Supervisor {
         };
         let signal = status.as_ref().ok().and_then(|status| status.signal());
         if signal == Some(Signal::SIGKILL as i32) || self.is_leaving && signal.is_some() {
-            // Only the agent knows whether it was the memory limit, and says so when the task ends.
+            // Only the agent knows whether it was the memory limit, and reports that when the task
+            // ends.
             self.output.drain();
             (self.is_leaving, self.exit_code) = (true, Some(KILLED));
             return;
@@ -216,7 +217,8 @@ impl Supervisor {
         }
     }
 
-    /// What the framework must hear now. At a look, that includes the log and a slow batch's results.
+    /// The report that is due now. On a periodic check, that includes the log and a slow batch's
+    /// results.
     fn take_report(&mut self, is_looking: bool) -> Option<Frame> {
         let mut batch = self.calls.lock();
         // A runtime that failed to start is ready too: calls then get its error.

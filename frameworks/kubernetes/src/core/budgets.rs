@@ -18,7 +18,7 @@ const DELAY: Duration = Duration::from_millis(500);
 pub(super) struct Budgets {
     /// The selector of each PodDisruptionBudget, and how many of its pods must stay ready.
     rules: BTreeMap<Key, (Selector, Option<u32>)>,
-    /// By namespace, the budgets that the master was told.
+    /// By namespace, the budgets that were sent to the master.
     stated: BTreeMap<String, BTreeSet<String>>,
 }
 

@@ -22,7 +22,8 @@ const FILTER_WAIT: Duration = Duration::from_millis(200);
 const CALL_WAIT: Duration = Duration::from_secs(2);
 /// A pod that the scheduler does not bring back in this time fails one of its own filters.
 const RETURN_WAIT: Duration = Duration::from_secs(10);
-/// How often pods are told a reason of the same kind, and how many of each entry.
+/// How often a reason of the same kind is reported to pods again, and to how many pods of each
+/// entry.
 const RETELL_AFTER: Duration = Duration::from_secs(30);
 const TOLD_MAX: usize = 500;
 

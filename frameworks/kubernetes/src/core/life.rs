@@ -1,4 +1,4 @@
-//! A pod from its launch on: updates, kills and evictions.
+//! A pod's lifecycle after its launch: updates, kills and evictions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -37,7 +37,7 @@ fn patience(pod: &Pod) -> Option<Duration> {
 }
 
 impl Core {
-    /// Assumes that every bound pod has tasks, until the master says otherwise.
+    /// Assumes that every bound pod has tasks, until the master reports otherwise.
     pub(super) fn recover_pods(&mut self) {
         for (uid, state) in &mut self.pods {
             let agent = state

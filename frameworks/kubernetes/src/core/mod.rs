@@ -4,11 +4,12 @@
 //! and each turn ends by bringing that up to date.
 //!
 //! - `io`: inputs and effects. `objects`: changes from the watches. `outbox`: writes.
-//! - `pod`: what is known of a pod. `admit`: up to its launch. `life`: from there on.
-//!   `report`: its status.
+//! - `pod`: a pod's state. `admit`: up to its launch. `life`: after its launch. `report`: its
+//!   status.
 //! - `queue`: waiting pods as demand. `extender`: the scheduler's calls. `offers`: held offers.
 //!   `workload`: the connection to the SDK's scheduler.
-//! - `nodes`, `services`, `claims`, `files`, `budgets`: one kind of object each. `why`: explanations.
+//! - `nodes`, `services`, `claims`, `files`, `budgets`: one kind of object each. `why`:
+//!   explanations.
 
 mod admit;
 mod budgets;
@@ -200,7 +201,7 @@ impl Core {
         self.scheduler.is_connected() && self.has_listed
     }
 
-    /// Repeats what a new connection to the master lacks.
+    /// Resends the state that a new connection to the master needs.
     fn resume(&mut self) {
         if self.is_active() {
             self.mark(Work::Nodes);

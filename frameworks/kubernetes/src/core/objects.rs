@@ -185,7 +185,7 @@ impl Core {
         }
     }
 
-    /// Looks again at the pods of a namespace that wait for an object.
+    /// Re-evaluates the pods of a namespace that wait for an object.
     fn retry_obstructed(&mut self, namespace: &str) {
         let is_obstructed =
             |uid: &&Uid| self.pods.get(*uid).is_some_and(|it| it.obstacle.is_some());

@@ -143,7 +143,7 @@ impl Core {
             .put(Slot::Event(name), Write::new(Verb::Create, path, &event));
     }
 
-    /// The same for a pod, without repeating a request.
+    /// Reports a warning about a pod, without repeating a request.
     pub(super) fn warn_pod(&mut self, uid: &str, reason: &str, message: &str) {
         let Some(state) = self.pods.get_mut(uid) else {
             return;

@@ -1,4 +1,4 @@
-//! What is known of one pod.
+//! The state of one pod.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -19,7 +19,7 @@ pub(super) type Uid = String;
 pub(super) enum Run {
     /// It has no tasks, and may be launched from this time on.
     Unlaunched(Timestamp),
-    /// It may have tasks on this agent. After a restart, reconciliation tells.
+    /// It may have tasks on this agent. After a restart, reconciliation determines whether it does.
     Launched(AgentId),
     Ended,
 }
@@ -29,7 +29,7 @@ pub(super) struct ContainerState {
     pub(super) stage: Stage,
     pub(super) task: TaskId,
     pub(super) status: ContainerStatus,
-    /// Of the latest report.
+    /// The sequence number of the latest report.
     pub(super) sequence: u64,
     /// Its task has ended, or is unknown to the master.
     pub(super) is_over: bool,
@@ -172,7 +172,7 @@ impl PodState {
             .find(|it| it.controller == Some(true))
     }
 
-    /// What kube-scheduler said when it found no node.
+    /// The reason that kube-scheduler gave when it found no node.
     pub(super) fn scheduler_refusal(&self) -> Option<&str> {
         let conditions = list(&self.pod.status.as_ref()?.conditions);
         let refusal = conditions

@@ -53,7 +53,7 @@ pub(super) struct Entry {
     run_time: RunTime,
     /// Oldest first.
     pub(super) pods: BTreeSet<(Timestamp, Uid)>,
-    /// The kind of reason that its pods were last told, and when.
+    /// The kind of reason that was last reported to its pods, and when.
     pub(super) told: Option<(String, Timestamp)>,
 }
 

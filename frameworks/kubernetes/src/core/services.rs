@@ -30,7 +30,7 @@ pub(super) struct Services {
     /// The Service of each slice.
     owners: BTreeMap<Key, Key>,
     declared: BTreeMap<String, DeclaredService>,
-    /// What the master has yet to hear. `None` removes the service.
+    /// The declarations not yet sent to the master. `None` removes the service.
     unsent: BTreeMap<String, Option<DeclaredService>>,
     /// The next call also removes all services that are not declared.
     is_complete_due: bool,

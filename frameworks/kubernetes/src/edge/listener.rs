@@ -28,7 +28,7 @@ use crate::plane::FrameworkFile;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const HANDSHAKES_MAX: usize = 256;
 
-/// What the handlers share.
+/// The state shared by the handlers.
 #[derive(Clone)]
 pub(super) struct Site {
     pub(super) handle: Handle<Core>,

@@ -13,7 +13,7 @@ use crate::NAME;
 use crate::plane::{Installation, PROGRAMS};
 
 const POLL: Duration = Duration::from_millis(200);
-/// How long a wait stays silent.
+/// How long a wait lasts before its reason is printed.
 const NOTE_AFTER: Duration = Duration::from_secs(15);
 /// How long stopping or restarting the programs may take.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
@@ -106,7 +106,7 @@ impl Apps {
         wait(&self.ctx, TIMEOUT, async || self.unsettled().await).await
     }
 
-    /// What is wrong with the first app that does not run as it should.
+    /// The problem with the first app that is not running as configured.
     async fn unsettled(&self) -> anyhow::Result<Option<String>> {
         let is_settled = |app: &Value| {
             app["tasksRunning"] == app["instances"]

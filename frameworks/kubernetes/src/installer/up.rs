@@ -188,7 +188,8 @@ async fn choose_agent(
     })
 }
 
-/// Keeps room for the control plane on a full cluster. A larger guarantee stays.
+/// Guarantees resources for the control plane on a full cluster. A larger existing guarantee is
+/// kept.
 async fn guarantee(ctx: &ClusterClient) -> anyhow::Result<()> {
     let mut roles = allotment_operator::role::roles(ctx).await?.into_iter();
     let role = roles.find(|role| role.name == NAME).unwrap_or_default();

@@ -128,7 +128,7 @@ fn scheduler_config(plane: &Plane) -> Value {
     })
 }
 
-/// One app while it is described.
+/// A builder for one app's definition.
 struct App<'a> {
     plane: &'a Plane,
     name: &'static str,

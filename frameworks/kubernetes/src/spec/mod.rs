@@ -97,7 +97,7 @@ pub(crate) fn text(field: &Option<String>) -> &str {
     field.as_deref().unwrap_or_default()
 }
 
-/// The same for a list.
+/// An optional list, in which absent and empty mean the same.
 pub(crate) fn list<T>(field: &Option<Vec<T>>) -> &[T] {
     field.as_deref().unwrap_or_default()
 }

@@ -13,7 +13,7 @@ pub(crate) const AGENT: &str = "allot/agent";
 /// An agent has addresses for 253 containers.
 const PODS_MAX: u32 = 250;
 
-/// What pods need to know about their node.
+/// The facts about a node that its pods need.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct NodeFacts {
     pub(crate) name: String,

@@ -1,7 +1,7 @@
 //! A pod's status from the progress of its tasks.
 //!
-//! A container is `terminated` only when its task has ended, so the stored status tells a new
-//! process which tasks are over.
+//! A container is `terminated` only when its task has ended, so a new process can tell from the
+//! stored status which tasks are terminal.
 
 use allotment_framework_sdk::groups::LifecycleStatus;
 use allotment_framework_sdk::proto::allot::lifecycle_status::{Phase, Run};

@@ -19,7 +19,7 @@ pub(crate) fn run(command: &mut Command, input: &str) -> anyhow::Result<String> 
     run_within(command, input, TIMEOUT)
 }
 
-/// The same with another timeout.
+/// Runs the command with a custom timeout.
 pub(crate) fn run_within(
     command: &mut Command,
     input: &str,

@@ -35,7 +35,7 @@ pub fn poll_interval(options: &BTreeMap<String, String>) -> anyhow::Result<Durat
     }
 }
 
-/// What a provider is asked to do.
+/// The operation requested of a provider.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verb {
     /// Validate the options and the site's client. The request has an example machine, which must
@@ -140,7 +140,7 @@ pub struct Response {
 /// A machine that the provider knows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listed {
-    /// What `stop` takes.
+    /// The ID to pass to `stop`.
     pub id: String,
     /// [`Machine::name`].
     pub name: String,

@@ -157,7 +157,7 @@ impl<S: Site> Provider for Tracked<S> {
     }
 }
 
-/// What [`merge`] needs of a record.
+/// The fields of a record that [`merge`] needs.
 #[derive(Debug)]
 struct Recorded<'a> {
     id: Option<String>,

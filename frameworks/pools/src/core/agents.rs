@@ -1,4 +1,4 @@
-//! What the master's view means for the machines, and what the master is asked to do.
+//! Applies the master's view to the machines, and builds the requests to the master.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -28,7 +28,7 @@ pub enum Phase {
 }
 
 impl Phase {
-    /// The word for it.
+    /// The phase's name.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Requested => "requested",
@@ -72,7 +72,7 @@ pub(super) struct Machine {
     /// `stop` has succeeded at least once.
     pub(super) was_stopped: bool,
     pub(super) next_stop: Timestamp,
-    /// The provider's latest words about it.
+    /// The provider's latest reason for its state.
     pub(super) reason: Option<String>,
     /// Its agent in the master's latest view.
     pub(super) agent: Option<PoolAgent>,

@@ -66,7 +66,7 @@ pub(super) struct Bin {
     pub(super) remaining: Option<Duration>,
 }
 
-/// What one pool has and may add.
+/// The existing and potential capacity of one pool.
 #[derive(Debug, Clone)]
 pub(super) struct Supply {
     pub(super) name: String,
@@ -161,7 +161,7 @@ pub(super) enum Obstacle {
     Incomplete,
 }
 
-/// What became of one entry, by the index of each supply.
+/// The result of packing one entry, by the index of each supply.
 #[derive(Debug, Default)]
 pub(super) struct Packed {
     /// The indexes of the bins that hold its tasks.

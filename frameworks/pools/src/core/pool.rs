@@ -101,7 +101,7 @@ pub(super) struct Pool {
     pub(super) record: PoolRecord,
     pub(super) is_dirty: bool,
     pub(super) machines: BTreeMap<u64, Machine>,
-    /// Of starting machines.
+    /// The backoff for starting machines.
     pub(super) backoff: Backoff,
     pub(super) listing: Listing,
     pub(super) events: VecDeque<Event>,

@@ -74,9 +74,9 @@ pub struct DemandView {
 /// One action of a pool.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Event {
-    /// When.
+    /// The time of the action.
     pub time: f64,
-    /// What, and why.
+    /// The action and its reason.
     pub text: String,
 }
 

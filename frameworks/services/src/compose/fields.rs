@@ -28,7 +28,7 @@ impl Notes {
 
 /// A mapping whose keys are removed as they are read. Dropping it reports the remaining keys.
 pub(super) struct Fields<'a> {
-    /// Such as `services.web`; empty at the top.
+    /// The mapping's path, such as `services.web`. Empty at the top level.
     at: String,
     left: Map<String, Value>,
     pub(super) notes: &'a Notes,

@@ -45,11 +45,11 @@ pub struct Imported {
     pub group: Value,
     /// The values that the apps expect in the cluster's secret store, by path.
     pub secrets: BTreeMap<String, Vec<u8>>,
-    /// What differs from Docker Compose.
+    /// Warnings about differences from Docker Compose.
     pub notes: BTreeSet<String>,
 }
 
-/// What a file is read with.
+/// The context in which a file is converted.
 #[derive(Debug)]
 pub struct Around<'a> {
     /// The file's directory, which has `.env` and is the base of relative paths.
@@ -60,7 +60,7 @@ pub struct Around<'a> {
     pub name: Option<&'a str>,
 }
 
-/// What the services of a file share.
+/// The state that the services of a file share.
 struct Project<'a> {
     folder: &'a Path,
     variables: Variables,

@@ -22,7 +22,7 @@ const FILE_KINDS: [(&str, &str); 2] = [("secrets", "/run/secrets"), ("configs", 
 /// The top-level `volumes`, `secrets` and `configs`.
 pub(super) struct Storage {
     volumes: BTreeMap<String, Volume>,
-    /// By kind and name.
+    /// Secrets and configs, by kind and name.
     files: BTreeMap<(&'static str, String), File>,
 }
 
@@ -54,7 +54,7 @@ pub(super) struct NamedMount {
     place: String,
 }
 
-/// Whether something is managed outside the file, and its name there.
+/// Whether a volume, secret or config is managed outside the file, and its name.
 fn identity(f: &mut Fields<'_>, key: &str, project: &str) -> Result<(bool, String), ComposeError> {
     let is_external = f.is_set("external")?;
     let name = f.text("name")?.unwrap_or_else(|| match is_external {

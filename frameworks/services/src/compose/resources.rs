@@ -6,7 +6,7 @@ use super::error::ComposeError;
 use super::fields::Fields;
 use super::service::Service;
 
-/// What a service gets that has neither a limit nor a reservation.
+/// The resources of a service that has neither a limit nor a reservation.
 const DEFAULT_CPUS: f64 = 0.1;
 const DEFAULT_MIB: f64 = 512.0;
 

@@ -6,7 +6,7 @@ use super::*;
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compose");
 const ENVIRONMENT: [(&str, &str); 3] = [("H", "from-shell"), ("EMPTY", ""), ("HOME", "/home/user")];
-/// Stands for a case's directory in the recorded answers.
+/// The placeholder for a case's directory in the recorded answers.
 const FOLDER: &str = "/PROJECT";
 
 fn read_in(folder: &Path, text: &str) -> Result<Imported, ComposeError> {

@@ -33,7 +33,7 @@ fn own(input: InputOf<Core>) -> Option<Input> {
     })
 }
 
-/// Whether the consequences of an input can be worked out together with those of its neighbours.
+/// Whether an input's consequences can be computed together with those of adjacent inputs.
 const fn is_batched(input: &Input) -> bool {
     matches!(
         input,
@@ -107,8 +107,9 @@ impl Framework for Core {
         why.into_iter().map(in_full).collect()
     }
 
-    /// One step can be larger than a commit, so the groups are single keys: definitions are written
-    /// before what names them, and deleted after it. The pieces of one value stay together.
+    /// One step can be larger than a commit, so each group is a single key. Definitions are written
+    /// before the records that refer to them, and deleted after those. The pieces of one value stay
+    /// together.
     fn group(steps: Vec<Vec<Record>>) -> Vec<Vec<Record>> {
         let mut last: BTreeMap<String, Option<Vec<u8>>> = BTreeMap::new();
         last.extend(steps.into_iter().flatten().map(KeyValue::from));
@@ -138,7 +139,7 @@ fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
-/// Of an entry of `/v2/why`.
+/// Converts an entry of `/v2/why`.
 fn summary(app: &Value) -> Explanation {
     let failed_task = app["lastFailedTaskId"]
         .as_str()
@@ -157,7 +158,7 @@ fn summary(app: &Value) -> Explanation {
     }
 }
 
-/// Of the response to `/v2/apps/ID/why`.
+/// Converts the response of `/v2/apps/ID/why`.
 fn in_full(why: Value) -> Explanation {
     let id = text(&why["app"]);
     Explanation {

@@ -1,14 +1,14 @@
-//! Everything that the services framework decides, as one pure state machine.
+//! All decisions of the services framework, as one pure state machine.
 //!
-//! [`Core::step`] takes a fact and the time and says what to make durable and what to do.
-//! It knows neither sockets nor clocks; randomness comes from a seed.
+//! [`Core::step`] takes an input and the time, and returns the records to persist and the effects
+//! to perform. It uses neither sockets nor clocks, and randomness comes from a seed.
 //!
-//! - `definitions/`: what apps, pods and groups are. `deployments/`: how they change and converge.
+//! - `definitions/`: apps, pods and groups. `deployments/`: how they change and converge.
 //! - `placement/`: offers and tasks. [`health`]: checks. `api/`: the REST API without HTTP.
 //! - `framework`: the core as the SDK's runtime drives it.
-//! - [`record`]: what is durable, and how a core is loaded from it.
+//! - [`record`]: the persisted state, and how a core is loaded from it.
 //!
-//! The public modules of these directories are exported here by their own names.
+//! The public modules of these directories are re-exported here by their own names.
 
 mod api;
 mod definitions;
@@ -60,36 +60,36 @@ use spread::Revivals;
 use told::Told;
 use why::AgentRoom;
 
-/// What a core must know beside its state.
+/// The core's settings.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Settings {
-    /// The framework's name, for answers.
+    /// The framework's name, for API responses.
     pub name: String,
-    /// The master's address, for answers.
+    /// The master's address, for API responses.
     pub master: String,
-    /// The role it takes offers in.
+    /// The role in which the framework accepts offers.
     pub role: Role,
     /// First and last service port.
     pub service_ports: (u16, u16),
-    /// How long what fits nothing is refused.
+    /// How long offers that fit nothing are declined.
     pub decline_for: Duration,
-    /// Until a launch that nothing is heard of is given up.
+    /// How long a launch may go without a status update before it is abandoned.
     pub launch_timeout: Duration,
-    /// Between two attempts to kill.
+    /// The interval between two attempts to kill a task.
     pub kill_retry: Duration,
-    /// Between two reconciliations.
+    /// The interval between two reconciliations.
     pub reconcile_interval: Duration,
-    /// The most deployments at once.
+    /// The maximum number of concurrent deployments.
     pub deployments_max: usize,
-    /// How long before an agent's planned absence it is left.
+    /// How long before an agent's maintenance window its instances are moved.
     pub leave_ahead: Duration,
-    /// From the withdrawal of an instance to its kill, unless its app sets another time.
+    /// The delay from the withdrawal of an instance to its kill, unless its app sets another.
     pub shutdown_delay: Duration,
     /// The Unix user of tasks that name none.
     pub user: String,
     /// Whether callers are authenticated.
     pub is_secured: bool,
-    /// Whether registries can be asked what tags mean.
+    /// Whether image tags can be resolved to digests.
     pub asks_tags: bool,
 }
 
@@ -114,94 +114,95 @@ impl From<&crate::Config> for Settings {
     }
 }
 
-/// Names a request until it is answered.
+/// Identifies a request until it is answered.
 pub type RequestId = u64;
 
-/// What a core is told.
+/// An input of the core.
 #[derive(Debug)]
 pub enum Input {
-    /// Somebody asks over REST.
+    /// A REST request.
     Request {
-        /// Comes back with the answer.
+        /// Returned with the response.
         id: RequestId,
-        /// What is asked.
+        /// The request.
         request: Request,
     },
-    /// The master says something.
+    /// An event from the master.
     Event(Event),
-    /// The master tells of several tasks at once, which costs less than one after the other: what
-    /// follows is worked out once.
+    /// Several status updates at once. This is cheaper than one at a time, because their
+    /// consequences are computed once.
     Updates(Vec<Update>),
-    /// A probe ended.
+    /// A probe has completed.
     Probed {
         /// From [`Effect::Probe`].
         task: TaskId,
         /// From [`Effect::Probe`].
         check: usize,
-        /// How it ended.
+        /// The probe's result.
         outcome: Outcome,
     },
-    /// An update names the addresses that a task has on a network of its own; told before it.
+    /// The addresses that an update reports for a task with its own network. Delivered before that
+    /// update.
     Addresses {
-        /// Which task.
+        /// The task.
         task: TaskId,
         /// Its addresses.
         addresses: Vec<IpAddr>,
     },
-    /// An update tells what a task's check found.
+    /// The result of a task's check, as an update reports it.
     Checked {
-        /// Which task.
+        /// The task.
         task: TaskId,
-        /// What; `None`: there was no answer.
+        /// The result, or `None` if the check got no response.
         found: Option<check::Found>,
     },
-    /// The master's region, if it has one; told before a subscription.
+    /// The master's region, if it has one. Delivered before a subscription.
     Region(Option<String>),
-    /// The master's plan; told before each subscription and each batch of offers.
+    /// The master's plan. Delivered before each subscription and each batch of offers.
     Plan(Plan),
-    /// A registry was asked.
+    /// The result of resolving an image tag.
     Tag {
         /// From [`Effect::AskTag`].
         app: AppId,
         /// From [`Effect::AskTag`].
         version: Version,
-        /// What the tag means; `None`: nobody could say.
+        /// The tag's digest, or `None` if it could not be resolved.
         digest: Option<String>,
     },
-    /// What agents there are and what they have free; asked for before `why` is answered.
+    /// All agents with their free resources. Fetched before a `why` request is answered.
     Agents(Vec<AgentRoom>),
     /// The agents that have stopped responding.
     Suspects(Arc<BTreeSet<AgentId>>),
-    /// The master removed the framework while no process was there; its tasks are being killed.
-    /// The next subscription makes a new one.
+    /// The master removed the framework while no process was connected, and is killing its tasks.
+    /// The next subscription creates a new framework.
     Removed,
     /// A deadline passed.
     Tick,
 }
 
-/// What a core asks of the edge.
+/// An effect that the core asks the I/O layer to perform.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
-    /// Say this to the master.
+    /// Sends this call to the master.
     Call(Call),
-    /// The same, with more about what it launches.
+    /// The same, with extra data about the tasks that it launches.
     CallWith(Call, Extras),
-    /// Answer a request.
+    /// Responds to a request.
     Answer {
-        /// Which.
+        /// The request's id.
         id: RequestId,
-        /// With what.
+        /// The response.
         answer: Answer,
     },
-    /// Ask an instance whether it is alive.
+    /// Probes an instance.
     Probe(Probe),
-    /// Tell whoever listens.
+    /// Publishes an event to subscribers.
     Tell(Told),
-    /// Ask a registry for the digest that an image has now.
+    /// Asks a registry for an image's current digest.
     AskTag {
-        /// Comes back with the answer.
+        /// Returned with the result.
         app: AppId,
-        /// Comes back with the answer.
+        /// Returned with the result.
         version: Version,
         /// The image, by its tag.
         image: String,
@@ -211,25 +212,25 @@ pub enum Effect {
 /// One probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Probe {
-    /// Which task.
+    /// The task to probe.
     pub task: TaskId,
-    /// Which of its checks: those of its health, then those of its readiness.
+    /// The index of the check: health checks first, then readiness checks.
     pub check: usize,
     /// The agent's address.
     pub address: String,
     /// The port.
     pub port: u16,
-    /// HTTP: the path; `None`: only connect.
+    /// The path of an HTTP probe, or `None` for a TCP probe.
     pub path: Option<String>,
-    /// Over TLS, with whatever certificate.
+    /// Use TLS, without verifying the certificate.
     pub tls: bool,
     /// The agent's proxy may accept the connection although the instance does not listen.
     pub may_be_proxied: bool,
-    /// Longer is a failure.
+    /// The probe fails after this time.
     pub timeout: Duration,
 }
 
-/// What an app that exists needs beside its definition.
+/// The runtime state of an existing app.
 #[derive(Debug)]
 struct AppState {
     spec: Arc<App>,
@@ -237,11 +238,12 @@ struct AppState {
     funnel: Funnel,
     last_failure: Option<record::Failure>,
     crashes: Option<why::Crashes>,
-    /// Of a pod: the instances that ended last, as its status prints them.
+    /// For a pod, the most recently terminated instances, as its status shows them.
     terminations: Vec<serde_json::Value>,
-    /// When it was last held against all agents while it waits, and what stood in the way.
+    /// For a waiting app, when it was last checked against all agents, and the reason why it did
+    /// not fit.
     no_room: Option<(Timestamp, Option<why::Brief>)>,
-    /// Of which version the image's tag is being asked about; nothing is launched meanwhile.
+    /// The version whose image tag is being resolved. Nothing is launched meanwhile.
     asks_tag: Option<Version>,
     /// Some instance is ready.
     has_ready: bool,
@@ -265,7 +267,7 @@ impl AppState {
     }
 }
 
-/// The connection to the master, as far as it matters here.
+/// The state of the connection to the master.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Link {
     Up,
@@ -277,7 +279,7 @@ enum Link {
 pub struct Stats {
     /// Apps.
     pub apps: u64,
-    /// Deployments under way.
+    /// Deployments in progress.
     pub deployments: u64,
     /// Instances that wait for an offer.
     pub waiting: u64,
@@ -289,20 +291,20 @@ pub struct Stats {
     pub unreachable: u64,
     /// Launches since the start of this process.
     pub launched: u64,
-    /// Kills asked for since then, repetitions aside.
+    /// Kills requested since the start of this process, excluding retries.
     pub killed: u64,
-    /// Tasks that failed or finished since then.
+    /// Tasks that failed or finished since the start of this process.
     pub ended: u64,
     /// 1 while a master is connected.
     pub connected: u64,
 }
 
-/// The services framework's state and what follows from it.
+/// The state machine of the services framework.
 #[derive(Debug)]
 pub struct Core {
     settings: Settings,
     random: Random,
-    /// The time of the latest step, for answers.
+    /// The time of the latest step, for API responses.
     now: Timestamp,
     framework: Option<FrameworkId>,
     link: Link,
@@ -310,22 +312,23 @@ pub struct Core {
     /// Every definition that is still needed, by app and version.
     history: BTreeMap<AppId, BTreeMap<Version, Arc<App>>>,
     fleets: BTreeMap<AppId, BTreeMap<InstanceId, Instance>>,
-    /// Instances that are not wanted now and have data.
+    /// Instances that are scaled away but still have persistent data.
     parked: BTreeMap<AppId, BTreeMap<InstanceId, Parked>>,
-    /// Whose volumes are to be destroyed, and where they are.
+    /// Instances whose volumes must be destroyed, with their location.
     left: BTreeMap<InstanceId, resident::Left>,
-    /// There is more of that than when offers were last wanted for it.
+    /// More volumes must be destroyed than when offers were last requested for that.
     littered: bool,
     clears_until: Option<Timestamp>,
-    /// What is kept of groups beside their apps.
+    /// The state of groups other than their apps.
     groups: BTreeMap<GroupId, Group>,
-    /// In the order of their making.
+    /// In order of creation.
     deployments: BTreeMap<u64, Deployment>,
-    /// A change is only asked about; and whether more than its steps is.
+    /// Set during a dry run, to whether more than the deployment's steps was requested.
     rehearses: Option<bool>,
-    /// Who sent the request that is being handled, on a secured cluster.
+    /// The caller of the current request, on a secured cluster.
     caller: Option<allotment_framework_sdk::security::Caller>,
-    /// Apps that wait for others to be deployed, each as it is until then; `None`: not at all.
+    /// Apps that wait for others to be deployed, each with the definition that applies until then.
+    /// `None` means that the app does not start yet.
     held: BTreeMap<AppId, Option<Arc<App>>>,
     /// The updates that are rolled back if they fail.
     watches: BTreeMap<AppId, rollback::Watch>,
@@ -335,13 +338,13 @@ pub struct Core {
     app_demands: BTreeMap<AppId, waiting::AppDemand>,
     /// The roles of groups that the framework needs beside its own.
     roles: BTreeSet<Role>,
-    /// The master's.
+    /// The master's region.
     region: Option<String>,
     agents: BTreeMap<AgentId, Known>,
     revivals: Revivals,
-    /// When offers are wanted anew for apps that wait for an evenly spread place.
+    /// When offers are revived for apps that wait for an evenly spread placement.
     revive_at: Option<Timestamp>,
-    /// Some agent that we are asked to leave may hold nothing of ours any more.
+    /// An agent that the framework was asked to vacate may have none of its tasks left.
     may_have_left: bool,
     rooms: Option<Vec<AgentRoom>>,
     /// Only for responses: nothing is replaced before the master gives an agent up.
@@ -399,17 +402,17 @@ impl Core {
         }
     }
 
-    /// The framework's id, once the master gave it; subscribe with it.
+    /// The framework id to subscribe with, once the master has assigned it.
     pub fn framework(&self) -> Option<&FrameworkId> {
         self.framework.as_ref()
     }
 
-    /// Takes in a fact.
+    /// Processes one input.
     pub fn step(&mut self, now: Timestamp, input: Input) -> Effects<Record, Effect> {
         self.step_all(now, [input])
     }
 
-    /// Takes in several; what follows from them is worked out once.
+    /// Processes several inputs, and computes their consequences once.
     pub fn step_all(
         &mut self,
         now: Timestamp,
@@ -507,8 +510,8 @@ impl Core {
         self.fleets.get_mut(app)?.get_mut(id)
     }
 
-    /// The definition that an app's instances are launched with now; `None` when there is no app, or
-    /// one that does not start yet.
+    /// The definition with which an app's instances are launched now. `None` if the app does not
+    /// exist or does not start yet.
     fn current(&self, app: &AppId) -> Option<Arc<App>> {
         match self.held.get(app) {
             Some(before) => before.clone(),
@@ -516,7 +519,7 @@ impl Core {
         }
     }
 
-    /// An agent, with the region and the zone that its offers named.
+    /// Adds the region and zone from an agent's offers to its entry.
     fn with_domain(&self, room: AgentRoom) -> AgentRoom {
         let known = room
             .id
@@ -530,7 +533,7 @@ impl Core {
         AgentRoom { place, ..room }
     }
 
-    /// A version later than every one before.
+    /// A version later than all earlier ones.
     fn next_version(&mut self, now: Timestamp) -> Version {
         let version = Version(now.as_millis().max(self.last_version.0 + 1));
         self.last_version = version;

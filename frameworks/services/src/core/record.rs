@@ -1,19 +1,19 @@
-//! What is durable: keys and values in the masters' store.
+//! The persisted state: keys and values in the masters' store.
 //!
 //! | key | value |
 //! |---|---|
 //! | `framework` | the framework's id |
-//! | `app/<path>` | the version that the app is at |
+//! | `app/<path>` | the app's current version |
 //! | `version/<path>@<ms>` | one definition |
 //! | `instance/<id>` | one instance that was launched, or has volumes |
-//! | `parked/<path>@<id>` | one instance that is not wanted now and has volumes |
-//! | `left/<id>` | the agent on which an instance has volumes that are to be destroyed |
-//! | `group<path>` | what is kept of a group beside its apps |
-//! | `deployment/<n>` | one deployment under way |
-//! | `deployment/<n>#<i>` | how it goes on, where one value cannot hold it |
+//! | `parked/<path>@<id>` | one instance that is scaled away but has volumes |
+//! | `left/<id>` | the agent on which an instance has volumes that must be destroyed |
+//! | `group<path>` | the state of a group other than its apps |
+//! | `deployment/<n>` | one deployment in progress |
+//! | `deployment/<n>#<i>` | its continuation, if one value cannot hold it |
 //! | `failure/<path>` | the app's latest failure |
 //! | `rollback/<path>` | the app's latest automatic rollback |
-//! | `away/<agent>` | an agent that is being left, and when it will be away |
+//! | `away/<agent>` | an agent that is being vacated, and its maintenance window |
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -38,28 +38,28 @@ use super::rollback::Rollback;
 use super::traffic::Traffic;
 use super::{AppState, Core, Settings};
 
-/// One write; several of one key merge to the last.
+/// One write. Of several writes to one key, the last wins.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
-    /// Which key.
+    /// The key.
     pub key: String,
     /// Its new value; `None` deletes it.
     pub value: Option<Vec<u8>>,
 }
 
-/// What is kept in a namespace at most, in bytes: the store takes 64 MiB and refuses a whole
-/// commit beyond, so new work is refused well before.
+/// The stored size in bytes above which new work is rejected. The store allows 64 MiB per namespace
+/// and rejects a whole commit beyond that, so this stays well below it.
 pub const STORED_MAX: usize = 56 * 1024 * 1024;
 
-/// Nothing is launched beyond this: each launch is a record, and a commit that the store refuses
-/// would end this process.
+/// Nothing is launched above this stored size. Each launch is a record, and a commit that the store
+/// rejects would terminate this process.
 pub(super) const LAUNCH_STORED_MAX: usize = 60 * 1024 * 1024;
 
 /// A value of the store has at most 1 MiB.
 const PIECE_LEN_MAX: usize = 1_000_000;
 
-/// What the store keeps of one launched instance, in bytes: names, numbers and the app's id four
-/// times.
+/// The stored size of one launched instance in bytes: names, numbers and four copies of the app's
+/// id.
 pub(super) fn instance_len(app: &App) -> usize {
     let constraints = 50 * app.constraints.len();
     let addresses = if app.has_own_network() { 80 } else { 0 };
@@ -77,32 +77,32 @@ pub enum LoadError {
         "the stored value of {key:?} cannot be read: {reason}; was it written by a later version?"
     )]
     Value {
-        /// Which key.
+        /// The key.
         key: String,
-        /// Why.
+        /// The cause.
         reason: String,
     },
 }
 
-/// How an app last failed.
+/// An app's latest task failure.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Failure {
-    /// Which app.
+    /// The app.
     pub app_id: AppId,
-    /// On which host.
+    /// The agent's host name.
     pub host: String,
-    /// In words.
+    /// The status message.
     pub message: String,
-    /// `TASK_FAILED` for example.
+    /// The task state, such as `TASK_FAILED`.
     pub state: String,
-    /// Which task.
+    /// The task.
     pub task_id: String,
-    /// When, ISO-8601.
+    /// The time, in ISO-8601.
     pub timestamp: String,
-    /// The app's version then.
+    /// The app's version at that time.
     pub version: Version,
-    /// On which agent.
+    /// The agent's id.
     pub slave_id: String,
 }
 
@@ -202,7 +202,7 @@ struct StoredChange {
     app: AppId,
     from: Option<Version>,
     to: Option<Version>,
-    /// Absent when it equals `from`; empty when the app runs nothing meanwhile.
+    /// Absent if it equals `from`. Empty if the app runs nothing meanwhile.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     meanwhile: Option<Vec<Version>>,
 }
@@ -271,7 +271,7 @@ impl Core {
         }
     }
 
-    /// What is stored of an app's instances, in bytes.
+    /// The stored size of an app's instances, in bytes.
     pub(super) fn stored_instances(&self, app: &AppId) -> usize {
         self.fleet(app)
             .filter_map(|instance| self.sizes.get(&format!("instance/{}", instance.id)))
@@ -286,7 +286,7 @@ impl Core {
         }
     }
 
-    /// Writes a definition and makes it the app's present one.
+    /// Writes a definition and makes it the app's current one.
     pub(super) fn save_app(&mut self, app: &App) {
         self.put(version_key(&app.id, app.version), app);
         self.put(format!("app{}", app.id), &app.version);
@@ -432,10 +432,10 @@ impl Core {
         self.put_pieces(&key, &serde_json::to_vec(&stored).unwrap_or_default());
     }
 
-    /// A core with the state of an earlier process.
+    /// Recovers a core from the state that an earlier process persisted.
     ///
     /// # Errors
-    /// [`LoadError`] naming the first value that cannot be read.
+    /// A [`LoadError`] for the first value that cannot be read.
     pub fn load(
         settings: Settings,
         seed: u64,
@@ -501,7 +501,7 @@ impl Core {
             }
         }
         core.hold();
-        // Whoever led before may not have heard the answer.
+        // The previous leader may not have received the result of resolving a tag.
         let changes = core.deployments.values().flat_map(|d| &d.changes);
         core.untagged = changes.map(|change| change.app.clone()).collect();
         core.dirty = core
@@ -646,7 +646,7 @@ fn load_task(key: &str, task: StoredTask) -> Result<Task, LoadError> {
         place: task.place,
         ports: task.ports,
         own_addresses: task.own_addresses,
-        // Repeated by the agent every few seconds.
+        // The agent resends this every few seconds.
         waits_for: None,
         state: TaskState::try_from(task.state).map_err(|e| bad(key, &e))?,
         staged_at: Timestamp::from_nanos(task.staged_at),

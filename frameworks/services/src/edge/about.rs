@@ -1,4 +1,5 @@
-//! What each process answers by itself: who it is, who leads, its settings, its API.
+//! The endpoints that each process answers itself: its identity, the leader, its settings and its
+//! API description.
 
 use allotment_framework_sdk::leader;
 use allotment_framework_sdk::runtime::{Status, host_and_port};
@@ -14,13 +15,13 @@ type Process = allotment_framework_sdk::runtime::Process<Services>;
 /// How long a browser waits for the leading master to be found.
 const FIND_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
-/// Marathon's version, whose API this is: clients read it to know what they may use.
+/// The Marathon version whose API this framework implements. Clients read it to detect features.
 const MARATHON_VERSION: &str = "1.11.24";
 
-/// What is served, in RAML.
+/// The API description, in RAML.
 pub(super) const API: &str = include_str!("api.raml");
 
-/// Sends a browser to the page, which the masters serve.
+/// Redirects a browser to the web UI, which the masters serve.
 pub(super) async fn to_page(process: &Process) -> Answer {
     let masters = &process.config.subscription.masters;
     let master = match tokio::time::timeout(FIND_TIMEOUT, leader::find(masters)).await {
@@ -69,7 +70,7 @@ pub(super) async fn info(State(process): Shared) -> Answer {
     }))
 }
 
-/// `host:port` of the process that leads.
+/// The `host:port` of the leading process.
 fn leader_place(process: &Process) -> Option<String> {
     match &*process.status().borrow() {
         Status::Leading => Some(host_and_port(&process.url).to_owned()),
@@ -85,7 +86,7 @@ pub(super) async fn leader(State(process): Shared) -> Answer {
     }
 }
 
-/// The settings that are in force, by Marathon's names.
+/// The effective settings, under Marathon's names.
 pub(super) fn config(process: &Process) -> Value {
     let settings = &process.service.settings;
     let (min, max) = settings.service_ports;

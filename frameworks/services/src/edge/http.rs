@@ -1,4 +1,4 @@
-//! HTTP: bytes to requests, answers to bytes. What is decided lies elsewhere.
+//! The HTTP layer: parses requests and serializes responses. It makes no decisions.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ use crate::core::{Input, Request, request, why};
 
 pub(super) type Shared = State<Arc<Process<Services>>>;
 
-/// Everything that is served. The fallback is Marathon's API, which `core::request` routes.
+/// All routes. The fallback is Marathon's API, which `core::request` routes.
 pub(super) fn routes(routes: Routes<Services>) -> Routes<Services> {
     let raml = get(async || {
         text(
@@ -66,7 +66,7 @@ pub(super) fn routes(routes: Routes<Services>) -> Routes<Services> {
         .fallback(Access::PerObject, any(marathon))
 }
 
-/// Whether somebody takes JSON and nothing else: the form that Marathon's own clients ask for.
+/// Whether the client accepts only JSON, as Marathon's own clients do.
 fn accepts_json_only(headers: &HeaderMap) -> bool {
     let accepted = headers.get_all(header::ACCEPT).iter();
     let mut kinds = accepted
@@ -77,7 +77,7 @@ fn accepts_json_only(headers: &HeaderMap) -> bool {
     kinds.peek().is_some() && kinds.all(|kind| kind.eq_ignore_ascii_case("application/json"))
 }
 
-/// Whether this is Marathon's Python client, which fails at any field that it does not know.
+/// Whether this is Marathon's Python client, which fails on any unknown field.
 fn is_strict(headers: &HeaderMap) -> bool {
     let agent = headers.get(header::USER_AGENT);
     agent.is_some_and(|agent| agent.as_bytes().starts_with(b"python-requests/"))
@@ -140,7 +140,7 @@ async fn marathon(
     of_leader(&process, answer)
 }
 
-/// Marathon's responses name the process that leads.
+/// Adds the leading process to a response, as Marathon does.
 fn of_leader(process: &Process<Services>, answer: Answer) -> Response<Body> {
     let mut response = answer.into_response();
     if let Ok(here) = process.url.parse() {
@@ -187,8 +187,8 @@ async fn answer(
     Ok(rights::shown(caller, answer))
 }
 
-/// Tells the core what the agents have, `always` or if an instance waits. If the master does not
-/// respond, the explanation says so.
+/// Sends the agents' resources to the core, `always` or if an instance waits. If the master does
+/// not respond, the explanation says so.
 pub(super) async fn refresh_agents(
     process: &Process<Services>,
     leader: &Leader<Services>,
@@ -201,7 +201,7 @@ pub(super) async fn refresh_agents(
     }
 }
 
-/// What listeners hear of a request, should it be granted.
+/// The events to publish if a request succeeds.
 fn posted(request: &Request) -> Vec<Told> {
     let told = |kind, id: &str, body| {
         Some(Told {

@@ -1,8 +1,9 @@
 //! The framework as a [`Service`] of the SDK's runtime.
 //!
 //! - `http`: the routes. `about`: those that every process answers itself.
-//! - `rights`: who may do what to which apps. `stream`: the event stream.
-//! - `probe`, `tls`, `registries`, `secrets`, `metrics`, `traces`, `volumes`: what their names say.
+//! - `rights`: access control for apps. `stream`: the event stream.
+//! - `probe`, `tls`: health probes. `registries`: tag resolution. `secrets`, `metrics`, `traces`,
+//!   `volumes`: the I/O for each of these.
 
 mod about;
 mod http;
@@ -41,7 +42,8 @@ use crate::core::check::Found;
 use crate::core::id::InstanceId;
 use crate::core::{Core, Effect, Input, Probe, Record, Settings};
 
-/// Concurrent probes: enough for thousands of instances, and too few to exhaust ports.
+/// The maximum number of concurrent probes: enough for thousands of instances, and too few to
+/// exhaust ports.
 const PROBES_MAX: usize = 64;
 
 /// How `allot` ships this framework.
@@ -55,17 +57,17 @@ pub const DESCRIPTOR: Descriptor = Descriptor {
     start: |launch| Box::pin(start(launch.into())),
 };
 
-/// Starts to serve; returns once HTTP is answered. The master may still be away: until it is
-/// reached, requests for apps are answered 503.
+/// Starts the server, and returns once it answers HTTP. The master may still be unreachable. Until
+/// it is reached, requests for apps get 503.
 ///
 /// # Errors
-/// [`StartError`] when the settings cannot work or the port is taken.
+/// [`StartError`] if the settings are invalid or the port is taken.
 pub async fn start(config: Config) -> Result<Running, StartError> {
     start_with(config, None).await
 }
 
-/// The same with somebody who can ask registries what tags of images mean: all instances of an app
-/// then run the same image. Without, agents ask by themselves.
+/// The same with a resolver for image tags, so that all instances of an app run the same image.
+/// Without one, each agent resolves tags itself.
 ///
 /// # Errors
 /// As [`start`].
@@ -226,7 +228,7 @@ impl Service for Services {
 
 impl Services {
     async fn call(&self, mut call: Call, extras: Extras, context: &mut Context<Self>) {
-        // Before it holds secrets.
+        // Log the call before its secrets are filled in.
         debug!(?call, "call");
         let failed = self.secrets.fill_call(&mut call).await;
         if !failed.is_empty() {

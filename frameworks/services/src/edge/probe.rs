@@ -8,7 +8,8 @@ use tokio::net::TcpStream;
 use crate::core::Probe;
 use crate::core::health::Outcome;
 
-/// A status line is shorter; what sends more before its first line ends does not speak HTTP.
+/// The maximum length of a status line. A server that sends a longer first line does not speak
+/// HTTP.
 const LINE_LEN_MAX: usize = 1024;
 
 /// An agent's proxy closes a connection within this time if the container refuses it.

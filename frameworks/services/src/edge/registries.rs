@@ -1,4 +1,4 @@
-//! Registries of images, asked what a tag means when an app changes.
+//! Resolves image tags at their registries when an app changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,10 +7,12 @@ use allotment_images::name::NameError;
 use allotment_images::{Name, PullError, Tags};
 use tokio::sync::Semaphore;
 
-/// Questions under way at once: a group of thousands of apps must not take as many connections.
+/// The maximum number of concurrent lookups, so that a group of thousands of apps does not open as
+/// many connections.
 const QUESTIONS_MAX: usize = 32;
 
-/// A registry that is not reached from here must not hold up a deployment: agents may reach it.
+/// A registry that is unreachable from here must not delay a deployment, because agents may still
+/// reach it.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a tag was not resolved to a digest.
@@ -26,7 +28,7 @@ pub(super) enum DigestLookupError {
     Registry(#[from] PullError),
 }
 
-/// Whoever can ask them, if anybody.
+/// The tag resolver, if there is one, with a limit on concurrent lookups.
 #[derive(Debug, Clone)]
 pub(super) struct Registries {
     tags: Option<Arc<Tags>>,
@@ -45,7 +47,7 @@ impl Registries {
         self.tags.is_some()
     }
 
-    /// The digest that an image has now, or why nobody says.
+    /// The current digest of an image, or the reason why it cannot be resolved.
     pub(super) async fn digest(&self, image: &str) -> Result<String, DigestLookupError> {
         let tags = self.tags.as_ref().ok_or(DigestLookupError::Unavailable)?;
         let name: Name = image.parse()?;

@@ -1,7 +1,7 @@
-//! Who may do what to which apps, and what he sees of them.
+//! Access control: which caller may do what to which apps, and what it sees of them.
 //!
-//! A right for an app holds for those below it. Whoever may only look at an app does not see its
-//! environment, which may hold secrets.
+//! A permission for a path applies to all apps below it. A caller that may only view an app does
+//! not see its environment, which may contain secrets.
 
 use allotment_framework_sdk::security::{Caller, Object, Right};
 use serde_json::Value;
@@ -12,20 +12,20 @@ use crate::core::id::{AppId, GroupId, resolve};
 use crate::core::request::{GroupRequest, PodRequest};
 use crate::core::told::Told;
 
-/// Which apps a request names, as far as it does.
+/// The apps that a request names, if it names any.
 enum Named {
-    /// These, each by its whole path.
+    /// These apps, each by its full path.
     Apps(Vec<String>),
-    /// Whatever the answer shows.
+    /// No specific app. The response is filtered instead.
     Whatever,
-    /// What only the state tells: tasks, or a deployment.
+    /// The apps must be looked up in the state, because the request names tasks or a deployment.
     InState,
 }
 
 fn path(id: &str) -> String {
     match AppId::parse(id) {
         Ok(id) => id.as_str().to_owned(),
-        // It is refused where it is read, if anybody gets that far.
+        // The parser rejects this id later, if the caller is authorized for the root.
         Err(_) if id.split('/').any(|part| part.starts_with('.')) => "/".to_owned(),
         Err(_) => format!("/{}", id.trim_start_matches('/')),
     }
@@ -58,7 +58,7 @@ fn named(request: &Request) -> Named {
         | Request::GetVersion { id, .. }
         | Request::Why { id }
         | Request::ResetDelay { id } => one(id),
-        // All that a change of a group touches lies below it.
+        // A change of a group affects only what is below it.
         Request::Group(
             GroupRequest::Create { id, body, .. } | GroupRequest::Put { id, body, .. },
         ) => {
@@ -88,7 +88,7 @@ fn named(request: &Request) -> Named {
     }
 }
 
-/// The definitions that a request brings: groups, apps, pods and their containers.
+/// The definitions in a request: groups, apps, pods and their containers.
 fn definitions(request: &Request) -> Vec<&Value> {
     match request {
         Request::CreateApp { body, .. }
@@ -128,11 +128,11 @@ pub(super) fn object(request: &Request) -> Option<String> {
     }
 }
 
-/// Whether somebody may choose the roles that he does: any but the framework's `own` takes the right to
-/// run in it, and so does a word on whether a group enforces its role.
+/// Checks the roles that a request chooses. Any role except the framework's `own` requires the
+/// permission to run in it, and so does setting whether a group enforces its role.
 ///
 /// # Errors
-/// The refusal.
+/// The response that denies access.
 pub(super) fn check_roles(caller: &Caller, request: &Request, own: &str) -> Result<(), Answer> {
     if !caller.is_limited() {
         return Ok(());
@@ -172,18 +172,19 @@ fn affected(deployment: &Value) -> impl Iterator<Item = &str> {
         .filter_map(Value::as_str)
 }
 
-/// A question that has to be answered before somebody may go on.
+/// The result of an authorization check that did not deny the request.
 pub(super) enum Checked {
-    /// He may.
+    /// The request is allowed.
     Yes,
-    /// He may if he may run these, which the answer to another request names: see [`of_state`].
+    /// The request is allowed if the caller may run the apps that the response to this other
+    /// request names. See [`of_state`].
     Ask(Request),
 }
 
-/// Whether somebody may ask that.
+/// Checks whether the caller may make this request.
 ///
 /// # Errors
-/// The refusal.
+/// The response that denies access.
 pub(super) fn check(caller: &Caller, request: &Request) -> Result<Checked, Answer> {
     if !caller.is_limited() {
         return Ok(Checked::Yes);
@@ -216,10 +217,10 @@ pub(super) fn check(caller: &Caller, request: &Request) -> Result<Checked, Answe
     Ok(Checked::Yes)
 }
 
-/// The same where the state tells what is meant.
+/// The same for a request whose apps must be looked up in the state.
 ///
 /// # Errors
-/// The refusal.
+/// The response that denies access.
 pub(super) fn of_state(caller: &Caller, request: &Request, state: &Answer) -> Result<(), Answer> {
     let Some(state) = &state.body else {
         return Ok(());
@@ -254,12 +255,13 @@ fn may(caller: &Caller, right: Right, app: &str) -> Result<(), Answer> {
     may.map_err(|why| refuse(caller, &why.to_string()))
 }
 
-/// 401 for whoever did not say who he is: his client asks him then.
+/// The response that denies access. An anonymous caller gets 401, so that the client prompts for
+/// credentials.
 pub(super) fn refuse(caller: &Caller, why: &str) -> Answer {
     Answer::refuse(if caller.name().is_some() { 403 } else { 401 }, why)
 }
 
-/// An answer as far as somebody may see it.
+/// Filters a response to what the caller may see.
 pub(super) fn shown(caller: &Caller, mut answer: Answer) -> Answer {
     if caller.is_limited()
         && !caller.can(Right::Run, Object::Cluster)
@@ -270,7 +272,8 @@ pub(super) fn shown(caller: &Caller, mut answer: Answer) -> Answer {
     answer
 }
 
-/// An event as somebody may see it: not at all, as it is, or what is left of it.
+/// An event as the caller may see it: `None` if hidden, `Some(None)` if unchanged, or else the
+/// filtered body.
 pub(super) fn event(caller: &Caller, told: &Told) -> Option<Option<String>> {
     if !caller.is_limited() || caller.can(Right::Run, Object::Cluster) {
         return Some(None);
@@ -284,7 +287,7 @@ pub(super) fn event(caller: &Caller, told: &Told) -> Option<Option<String>> {
     Some(Some(body.to_string()))
 }
 
-/// The app that a part of an answer is about.
+/// The app that a part of a response is about.
 fn about(part: &Value) -> Option<&str> {
     let id = part["appId"]
         .as_str()
@@ -298,7 +301,7 @@ fn sees(caller: &Caller, part: &Value) -> bool {
     if part["affectedApps"].is_array() {
         return affected(part).any(sees);
     }
-    // A group is a way to what one may see in it.
+    // A group is visible if it contains anything that the caller may see.
     let inner = ["apps", "pods", "groups"]
         .into_iter()
         .filter_map(|key| part[key].as_array());

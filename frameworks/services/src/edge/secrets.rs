@@ -1,6 +1,6 @@
-//! Secrets from the masters, else from a directory, put into tasks on their way out.
+//! Fills secrets into outgoing tasks, from the masters' store or else from a directory.
 //!
-//! They are read anew for each launch, so that a changed one counts from the next instance on.
+//! Secrets are read again for each launch, so a change applies from the next instance on.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -19,7 +19,7 @@ use crate::core::container_info::secrets;
 use crate::core::secret::{LEN_MAX, awaited};
 use allotment_framework_sdk::runtime;
 
-/// Where they come from.
+/// The sources of secrets.
 #[derive(Debug, Clone)]
 pub(super) struct Secrets {
     masters: Option<Arc<tokio::sync::Mutex<SecretReader>>>,
@@ -32,7 +32,8 @@ impl Secrets {
         Self { masters, folder }
     }
 
-    /// Fills in what the launches of a call need; a pod stays behind as a whole.
+    /// Fills in the secrets of a call's launches. If one task of a pod fails, the whole pod is
+    /// withheld.
     pub(super) async fn fill_call(&self, call: &mut Call) -> Vec<Update> {
         let (agent, operations) = match call {
             Call::Accept { agent, tasks, .. } => return self.fill(agent, tasks).await,
@@ -65,8 +66,8 @@ impl Secrets {
         failed
     }
 
-    /// Fills in what the tasks need. Those whose secrets cannot be read stay behind: for each an
-    /// update that it failed, as if its agent had said so.
+    /// Fills in the tasks' secrets. Tasks whose secrets cannot be read are removed, and each gets a
+    /// failure update as if from its agent.
     async fn fill(&self, agent: &AgentId, tasks: &mut Vec<Task>) -> Vec<Update> {
         let needs = |task: &mut Task| {
             env(task).values().any(|value| awaited(value).is_some())
@@ -99,7 +100,7 @@ impl Secrets {
                      it as a file"
                 )
             })?;
-            // Editors end a file with a line end, which no password has.
+            // Editors end a file with a newline, which is not part of a password.
             *value = text.strip_suffix('\n').unwrap_or(&text).to_owned();
         }
         for secret in container(task).into_iter().flat_map(secrets) {
@@ -156,7 +157,7 @@ impl Secrets {
     }
 }
 
-/// The file, or a little more than can be used of one that is too long.
+/// Reads a file, up to one byte beyond the limit so that an oversized one is detected.
 async fn read(path: &Path) -> std::io::Result<Vec<u8>> {
     let file = tokio::fs::File::open(path).await?;
     let mut data = Vec::new();
@@ -165,7 +166,7 @@ async fn read(path: &Path) -> std::io::Result<Vec<u8>> {
     Ok(data)
 }
 
-/// The environment of a task, or of its executor where it has one.
+/// The environment of a task, or of its executor if it has one.
 fn env(task: &mut Task) -> &mut BTreeMap<String, String> {
     match &mut task.command {
         Command::InExecutor { executor, .. } => &mut executor.env,

@@ -1,7 +1,8 @@
-//! `/v2/events`: server-sent events, as a load balancer lives on them.
+//! `/v2/events`: the server-sent events that load balancers depend on.
 //!
-//! Events are kept for a while, so that whoever connects again with `Last-Event-ID` hears what he
-//! missed. Nobody waits for a listener: one that falls too far behind is cut off.
+//! Recent events are kept, so that a client that reconnects with `Last-Event-ID` receives those
+//! that it missed. Publishing never waits for a subscriber: one that falls too far behind is
+//! disconnected.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,24 +20,24 @@ use crate::core::id::iso;
 use crate::core::told::Told;
 use allotment_framework_sdk::runtime::{self, Status};
 
-/// A listener that is further behind is cut off.
+/// A subscriber that is more events behind than this is disconnected.
 const BEHIND_MAX: usize = 16 * 1024;
-/// What is kept for those who come back, in events and in bytes.
+/// The size of the replay buffer, in events and in bytes.
 const KEPT_MAX: (usize, usize) = (10_000, 16 * 1024 * 1024);
-/// After so much silence a comment is sent, so that both sides notice a broken connection.
+/// After this much idle time a comment is sent, so that both sides notice a broken connection.
 const HEARTBEAT: Duration = Duration::from_secs(15);
 
-/// Events that wait for a listener go out together, up to about so many bytes.
+/// A subscriber's pending events are sent in batches of up to about this many bytes.
 const PIECE_LEN: usize = 32 * 1024;
 
-/// How often it is looked whether a listener that takes nothing is too far behind.
+/// How often to check whether a stalled subscriber is too far behind.
 const STALLED_LOOK: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 struct Sent {
     number: u64,
     told: Told,
-    /// As it goes to those who may see all of it.
+    /// The encoded event, for subscribers that may see all of it.
     text: Bytes,
 }
 
@@ -48,22 +49,22 @@ struct Log {
     live: broadcast::Sender<Arc<Sent>>,
 }
 
-/// Where events go.
+/// Distributes events to subscribers.
 #[derive(Debug, Clone)]
 pub(super) struct Hub {
-    /// Tells the numbers of this process from those of another one.
+    /// Distinguishes this process's event numbers from those of another.
     run: u64,
     log: Arc<Mutex<Log>>,
 }
 
-/// Who listens, and to what.
+/// A subscriber and its filter.
 pub(super) struct Listener {
     pub(super) caller: Caller,
-    /// `host:port` or what else is known of where he is.
+    /// The subscriber's address, such as `host:port`.
     pub(super) address: String,
-    /// The types that he wants; all when empty.
+    /// The requested event types. All if empty.
     pub(super) kinds: BTreeSet<String>,
-    /// The last event that he heard, of an earlier connection.
+    /// The id of the last event that the subscriber received on an earlier connection.
     pub(super) last: Option<String>,
 }
 
@@ -80,7 +81,7 @@ impl Hub {
         }
     }
 
-    /// Tells everybody.
+    /// Publishes an event to all subscribers.
     pub(super) fn tell(&self, mut told: Told) {
         if let Value::Object(fields) = &mut told.body {
             fields.insert("eventType".to_owned(), json!(told.kind));
@@ -100,11 +101,12 @@ impl Hub {
             };
             log.len -= old.text.len();
         }
-        // Nobody may be listening.
+        // There may be no subscriber.
         let _ = log.live.send(sent);
     }
 
-    /// What somebody missed, whether that is all of it, and what comes from now on.
+    /// The events that a subscriber missed, whether that list is complete, and the receiver for new
+    /// events.
     fn follow(&self, last: Option<&str>) -> (Vec<Arc<Sent>>, bool, broadcast::Receiver<Arc<Sent>>) {
         let log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
         let live = log.live.subscribe();
@@ -125,8 +127,8 @@ impl Hub {
         }
     }
 
-    /// Answers a listener with what happens, until he goes, falls behind, or this process leads no
-    /// more.
+    /// Streams events to a subscriber until it disconnects or falls behind, or this process loses
+    /// leadership.
     pub(super) fn listen(
         &self,
         listener: Listener,
@@ -194,7 +196,7 @@ impl Hub {
         response
     }
 
-    /// An event with those that wait behind it; `None` when the listener is too far behind.
+    /// Batches an event with those pending behind it. `None` if the subscriber is too far behind.
     fn with_next(
         &self,
         first: Bytes,
@@ -218,9 +220,9 @@ impl Hub {
         format!("id: {}-{number}\nevent: {kind}\ndata: {json}\n\n", self.run).into()
     }
 
-    /// An event as this listener hears it, if he does.
+    /// The event as encoded for this subscriber, or `None` if it is filtered out.
     fn text(&self, listener: &Listener, sent: &Sent) -> Option<Bytes> {
-        // Clients of old fail at types that they do not know, so these come to who names them.
+        // Old clients fail on unknown types, so these are sent only to subscribers that name them.
         let is_late = sent.told.kind.starts_with("scheduler_");
         let wants = listener.kinds.contains(sent.told.kind);
         if !wants && (is_late || !listener.kinds.is_empty()) {

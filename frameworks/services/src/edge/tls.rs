@@ -1,5 +1,5 @@
-//! TLS for probes. Instances are asked at an address that no certificate names, so any is taken, as
-//! in Marathon.
+//! TLS for probes. Instances are probed at an address that no certificate names, so any certificate
+//! is accepted, as in Marathon.
 
 use std::io;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// Begins TLS with whoever listens.
+/// Starts TLS with any server.
 pub(super) async fn begin(stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
     let provider = crypto::ring::default_provider();
     let verifier = Arc::new(AnyName(provider.signature_verification_algorithms));
@@ -28,8 +28,8 @@ pub(super) async fn begin(stream: TcpStream) -> io::Result<TlsStream<TcpStream>>
         .await
 }
 
-/// Does not even read the certificate: those that people sign themselves are often of a version that
-/// could not be.
+/// Accepts any certificate without parsing it, because self-signed ones often have a version that
+/// the parser rejects.
 #[derive(Debug)]
 struct AnyName(WebPkiSupportedAlgorithms);
 

@@ -12,7 +12,7 @@ pub(super) fn observe(traces: &mut Traces, told: &Told) {
         _ if !traces.are_wanted() => {}
         "group_change_success" => {
             let now = runtime::now();
-            // A version is the time at which its change came.
+            // A version is the time at which its change was received.
             let version = told.body["version"].as_str().and_then(Version::parse);
             let received = version.map_or(now, |v| Timestamp::from_millis(v.0).min(now));
             for app in &told.apps {

@@ -1,7 +1,8 @@
-//! `docs/marathon-fields.md`: every field of Marathon's definitions, and what becomes of it here.
+//! Generates `docs/marathon-fields.md`: every field of Marathon's definitions, and how it is
+//! handled here.
 //!
-//! The page is what this test finds out. After a change that it tells of, run it with
-//! `ALLOT_WRITE_FIELDS=1` and look at what changed.
+//! The page is this test's output. After a change that affects it, run the test with
+//! `ALLOT_WRITE_FIELDS=1` and review the diff.
 
 use std::fmt::Write as _;
 
@@ -17,7 +18,7 @@ const HEAD: &str = "# Marathon's fields\n\n\
     An ignored field produces a warning.\n\n\
     | field | tested with | result |\n|---|---|---|\n";
 
-/// Fields that are given beside `id` and `cmd`; `cmd` is null where another field stands for it.
+/// Sample fields that are added to `id` and `cmd`. `cmd` is null where another field replaces it.
 fn samples() -> Vec<(&'static str, Value)> {
     let image = |fields: Value| {
         let mut container = json!({"type": "DOCKER", "docker": {"image": "nginx"}});
@@ -199,7 +200,7 @@ fn samples() -> Vec<(&'static str, Value)> {
     ]
 }
 
-/// Fields of pods, of their containers and of groups, by what they stand in.
+/// Sample fields of pods, their containers and groups, keyed by the object that contains them.
 const OTHERS: &str = r#"{
 "group": {"apps": [], "dependencies": ["/db"], "enforceRole": true, "groups": [{"id": "/a/b"}]},
 "pod": {
@@ -223,7 +224,7 @@ const OTHERS: &str = r#"{
   "user": "nobody", "volumeMounts": [{"name": "v", "mountPath": "v", "readOnly": true}]}
 }"#;
 
-/// Every row: what the field stands in, its name, and what is tried.
+/// Every row: the containing object, the field's name, and the tested value.
 fn rows() -> Vec<(String, String, Value)> {
     let of_apps = samples()
         .into_iter()
@@ -237,7 +238,7 @@ fn rows() -> Vec<(String, String, Value)> {
     rows
 }
 
-/// Whether all that is `given` is in what is `shown`.
+/// Whether `shown` contains everything in `given`.
 fn holds(shown: &Value, given: &Value) -> bool {
     match given {
         Value::Object(all) => all.iter().all(|(key, value)| holds(&shown[key], value)),
@@ -249,7 +250,7 @@ fn holds(shown: &Value, given: &Value) -> bool {
     }
 }
 
-/// What becomes of a definition with these fields.
+/// Submits a definition with these fields, and describes the result.
 fn tried(of: &str, fields: &Value) -> String {
     let mut w = World::with(Config {
         role: "web".parse().unwrap(),
@@ -272,14 +273,14 @@ fn tried(of: &str, fields: &Value) -> String {
     match answer.status {
         201 => {
             let warnings = body["warnings"].as_array().cloned().unwrap_or_default();
-            // A dependency that nobody has acts none the less.
+            // A dependency on a missing app causes a warning, but is still kept.
             let ignored = warnings
                 .iter()
                 .find(|warning| warning["path"] != "/dependencies");
             match ignored {
                 None => {
                     w.restart();
-                    // Apps have older words, which answers do not repeat.
+                    // Apps have legacy fields, which responses do not repeat.
                     assert!(
                         of == "app" || holds(&w.get(&format!("{path}/a")), &whole),
                         "{fields}"

@@ -1,8 +1,8 @@
-//! Marathon's widely used Python client (PyPI `marathon` 0.13.0) against the service.
+//! Runs Marathon's widely used Python client (PyPI `marathon` 0.13.0) against the service.
 //!
-//! The client is installed into a virtual environment under `target/`, once; that takes python3
-//! with its venv module (`test.sh --full` installs both) and a way to the package index, and the test
-//! fails without them. Master real, agent scripted, as in `rest/`.
+//! The client is installed once into a virtual environment under `target/`. That needs python3 with
+//! its venv module (`test.sh --full` installs both) and access to the package index, and the test
+//! fails without them. The master is real and the agent is scripted, as in `rest/`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,9 +11,9 @@ use crate::rest::cluster::{agent, config, master, ready};
 
 const CLIENT: &str = "marathon==0.13.0";
 
-/// What the client does; a failed assertion ends it with status 1. Its own two mistakes on
-/// Python 3.10 and later (`collections.Iterable`, and a `StopIteration` of `kill_tasks` in
-/// batches) are worked around or left alone.
+/// The client's script. A failed assertion exits with status 1. The client's two bugs on Python
+/// 3.10 and later (`collections.Iterable`, and a `StopIteration` of `kill_tasks` in batches) are
+/// worked around or avoided.
 const SCRIPT: &str = r#"
 import collections, collections.abc, sys, time
 collections.Iterable = collections.abc.Iterable
@@ -108,7 +108,7 @@ for kind in ["deployment_info", "deployment_success", "status_update_event", "ap
     assert kind in kinds, kinds
 "#;
 
-/// The interpreter of an environment that has the client, made unless it is there.
+/// The interpreter of an environment with the client, which is created if necessary.
 fn python() -> PathBuf {
     let venv = Path::new(env!("CARGO_TARGET_TMPDIR")).join("marathon-client");
     let python = venv.join("bin/python");
@@ -116,7 +116,7 @@ fn python() -> PathBuf {
         .args(["-c", "import marathon"])
         .output();
     if !has.is_ok_and(|output| output.status.success()) {
-        // What an interrupted installation left is of no use.
+        // Remove the remains of an interrupted installation.
         let _none = std::fs::remove_dir_all(&venv);
         let made = Command::new("python3")
             .args(["-m", "venv"])

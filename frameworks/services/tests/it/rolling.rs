@@ -1,5 +1,5 @@
-//! Rolling restarts over the whole core, with chance in charge of the cluster: what runs when,
-//! which probes fail to come, when kills are confirmed, when the process is replaced.
+//! Rolling restarts over the whole core, with a random schedule: when tasks run, which probes are
+//! missing, when kills are confirmed, and when the process is replaced.
 
 use std::time::Duration;
 
@@ -9,14 +9,14 @@ use allotment_services::core::health::Outcome;
 use proptest::prelude::*;
 use serde_json::json;
 
-/// Running and healthy, as the REST API tells.
+/// The number of running and healthy instances, according to the REST API.
 fn ready(w: &mut World) -> u64 {
     w.get("/v2/apps/r")["app"]["tasksHealthy"]
         .as_u64()
         .unwrap_or(0)
 }
 
-/// Of those, the ones that nobody asked to end.
+/// The number of those that are not being killed.
 fn spared(w: &mut World) -> u64 {
     let killed = w.kills();
     let app = w.get("/v2/apps/r")["app"].clone();

@@ -1,10 +1,10 @@
-//! Which definitions are taken and which are refused, at which path, and that each refusal has
-//! Marathon's form. The rules are those of Marathon 1.8 to 1.11, and what is not supported yet.
+//! Which definitions are accepted and rejected, at which path, and that each rejection has
+//! Marathon's form. Covers the rules of Marathon 1.8 to 1.11, and unsupported features.
 
 use crate::common::World;
 use serde_json::{Value, json};
 
-/// A definition with some fields put over a minimal one; `null` removes a field.
+/// A minimal definition with some fields overridden. `null` removes a field.
 fn with(fields: &Value) -> String {
     let mut app = json!({"id": "/x", "cmd": "sleep 1"});
     for (key, value) in fields.as_object().unwrap() {
@@ -13,7 +13,7 @@ fn with(fields: &Value) -> String {
     app.to_string()
 }
 
-/// The paths that a refusal names; checks its form.
+/// The paths that a rejection names. Also checks its form.
 fn refused(body: &str) -> Vec<String> {
     let mut w = World::new();
     let answer = w.post(body);
@@ -289,12 +289,12 @@ fn unknown_fields_are_taken_with_a_warning() {
     assert!(told("/instnaces").contains("\"instances\""));
     assert!(told("/upgradeStrategy/fast").contains("ignored"));
     assert!(told("/healthChecks(0)/path").contains("HTTP"));
-    // What is stored and shown has none of it.
+    // The stored and returned definition has no unknown fields.
     let app = w.get("/v2/apps/x")["app"].clone();
     assert!(app.get("_comment").is_none() && app.get("warnings").is_none());
     let change = w.ask("PUT", "/v2/apps", r#"[{"id":"/x","_note":1}]"#);
     assert_eq!(change.body.unwrap()["warnings"][0]["path"], "/(0)/_note");
-    // Strict clients know all fields of the answers that they get.
+    // Strict clients must know every field of the responses that they get.
     let plain = w.post(r#"{"id":"/y","cmd":"serve"}"#);
     assert!(plain.body.unwrap().get("warnings").is_none());
 }

@@ -1,4 +1,4 @@
-//! The answers to requests. Rights were looked at before they come here.
+//! Handles requests. Permissions have already been checked.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -112,8 +112,8 @@ impl Core {
         keys.filter_map(|key| self.pods.get(key))
     }
 
-    /// A watch begins with all that is there, from whichever version it is asked: Spark takes that
-    /// for news, and finds what went meanwhile when it next lists.
+    /// Starts a watch with all existing pods, regardless of the requested version. Spark treats
+    /// them as changes, and detects earlier deletions at its next list.
     fn watch(&mut self, id: RequestId, scope: &Scope, selector: Selector) {
         self.hear(scope, selector.app());
         let there: String = self
@@ -132,7 +132,7 @@ impl Core {
             .insert(id, (scope.namespace.clone(), selector));
     }
 
-    /// The application's driver is alive.
+    /// Records that the application's driver is alive.
     fn hear(&mut self, scope: &Scope, id: Option<&str>) {
         if let Some(id) = id
             && let Some(app) = self.apps.get_mut(id)
@@ -166,7 +166,7 @@ impl Core {
         ))
     }
 
-    /// The application to which something is added; begins it if need be.
+    /// Returns the application to which an object is being added, creating it if necessary.
     fn admit(&mut self, scope: &Scope, id: &str) -> Result<&mut App, Answer> {
         self.check_room()?;
         self.hear(scope, Some(id));
@@ -196,7 +196,7 @@ impl Core {
                 ),
             ));
         }
-        // A program may stop its context and begin another under the same id.
+        // A program may stop its context and start another under the same ID.
         if app.driver.is_none()
             && app
                 .end
@@ -221,7 +221,7 @@ impl Core {
             body: render::pod(pod),
         };
         match self.pods.get(&key) {
-            // The answer was lost, and Spark's client asks again.
+            // The response was lost, and Spark's client is retrying.
             Some(pod) if pod.app == new.app && pod.shape == new.shape => return Ok(created(pod)),
             Some(pod) if !matches!(pod.state, State::Ended(..)) => {
                 return Err(Answer::refuse(
@@ -280,7 +280,7 @@ impl Core {
         Ok(Answer { status: 201, body })
     }
 
-    /// A driver gets in line once its config maps are there.
+    /// Queues a driver once its config maps have arrived.
     fn complete(&mut self, key: &str) {
         if let Some(pod) = self.pods.get(key)
             && let (State::Incomplete, Some(program)) = (&pod.state, &pod.program)
@@ -293,7 +293,7 @@ impl Core {
         }
     }
 
-    /// Pods get the files of their own application alone.
+    /// Finds a config map. Pods get only the files of their own application.
     pub(super) fn map_of(&self, pod: &Pod, name: &str) -> Option<&ConfigMap> {
         self.maps
             .get(&key(&pod.namespace, name))
@@ -398,7 +398,7 @@ impl Core {
     }
 }
 
-/// What lies in a namespace.
+/// The objects in a namespace.
 fn within<'a, T>(
     things: &'a BTreeMap<String, T>,
     scope: &Scope,

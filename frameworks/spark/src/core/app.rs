@@ -1,5 +1,5 @@
-//! An application: the pods and config maps of one driver. Spark never announces one; it begins with
-//! the first thing that bears its id.
+//! An application: the pods and config maps of one driver. Spark never announces one, so it is
+//! created with the first object that has its ID.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -18,14 +18,14 @@ pub(super) struct App {
     pub(super) namespace: String,
     #[serde(with = "text")]
     pub(super) role: Role,
-    /// Who began it, on a secured cluster. Nobody else adds to it.
+    /// The creator, on a secured cluster. No other user may add to the application.
     pub(super) owner: Option<String>,
     #[serde(with = "instant")]
     pub(super) created: Timestamp,
     /// The driver's pod; `None` in client mode.
     pub(super) driver: Option<String>,
     pub(super) end: Option<End>,
-    /// The last pods that ran and are gone, the latest last: their logs outlive them.
+    /// The most recent deleted pods that ran, oldest first. Their logs outlive them.
     pub(super) gone: VecDeque<PodView>,
     #[serde(skip)]
     pub(super) live: Live,
@@ -46,31 +46,34 @@ pub(super) enum Outcome {
     Finished,
     Failed,
     Removed,
-    /// Its driver fell silent; it goes on when that speaks again.
+    /// Its driver stopped responding. The application resumes if the driver sends a request again.
     Lost,
 }
 
-/// What follows from the pods, and what need not outlive the process.
+/// State that is derived from the pods or need not be persisted.
 #[derive(Debug, Default)]
 pub(super) struct Live {
     pub(super) pods: BTreeSet<String>,
     pub(super) maps: BTreeSet<String>,
-    /// The pods that wait, by their numbers; no entry is empty.
+    /// The waiting pods, by shape and number. No entry is empty.
     pub(super) waiting: BTreeMap<Shape, BTreeMap<u64, String>>,
-    /// Executors with a task, and what they hold.
+    /// The number of executors with a task, and their total cores.
     pub(super) n_executors: usize,
     pub(super) milli_cpus: u64,
     pub(super) heard: Timestamp,
-    /// It is known from the store alone: its driver may not know the way to this process.
+    /// Whether the application is known only from the store, so that its driver may not know this
+    /// process's address.
     pub(super) inherited: bool,
-    /// Agents on which executors failed at their start: how often in a row, and until when none goes there.
+    /// Agents on which executors failed at startup: the number of consecutive failures, and until
+    /// when the agent is excluded.
     pub(super) shunned: BTreeMap<AgentId, (u32, Timestamp)>,
-    /// When an executor failed last, and how.
+    /// The time and description of the latest executor failure.
     pub(super) failure: Option<(Timestamp, String)>,
 }
 
 impl Live {
-    /// Spark replaces a failed executor at once and for ever, and the same agent would be offered first.
+    /// Excludes an agent with backoff. Spark replaces a failed executor immediately and
+    /// indefinitely, and the same agent would be offered first.
     pub(super) fn shun(&mut self, agent: &AgentId, now: Timestamp) {
         let (n, until) = self.shunned.entry(agent.clone()).or_default();
         // Executors that started together fail together, and count once.

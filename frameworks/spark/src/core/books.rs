@@ -1,5 +1,5 @@
-//! The one way in which pods come, change and go: each time the indexes follow, the pod is written
-//! down, and those who watch it are told.
+//! The only code that adds, changes and removes pods. Each change updates the indexes, persists the
+//! pod and notifies its watchers.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use super::pod::{Pod, State};
 use super::view::PodView;
 use super::{Core, Effect, RequestId, render};
 
-/// How many pods that are gone an application remembers.
+/// How many deleted pods an application remembers.
 const GONE_MAX: usize = 10;
 
 impl Core {
@@ -23,7 +23,7 @@ impl Core {
         }
     }
 
-    /// The pod is no more. A task that it still has is killed when it is next heard of.
+    /// Removes a pod. If it still has a task, that task is killed at its next status update.
     pub(super) fn forget_pod(&mut self, key: &str, why: &str) {
         let Some(mut pod) = self.withdraw(key) else {
             return;
@@ -63,7 +63,8 @@ impl Core {
         }
     }
 
-    /// To a watch, a pod that its selector no longer matches is deleted, as in Kubernetes.
+    /// Stores a pod and notifies watchers. As in Kubernetes, a watch whose selector no longer
+    /// matches the pod sees a deletion.
     fn publish(&mut self, mut pod: Pod, before: &BTreeSet<RequestId>) {
         self.version += 1;
         pod.version = self.version;

@@ -51,7 +51,7 @@ impl Core {
             for (shape, pods) in &app.live.waiting {
                 let mut entry =
                     Waiting::new(shape.demand_key(id), vec![stated(*shape)], pods.len());
-                // It keeps its turn until it has as many cores as the next application.
+                // The application keeps its turn until it has as many cores as the next one.
                 let lead = line
                     .get(at + 1)
                     .map(|(_, next)| next.live.milli_cpus - app.live.milli_cpus);

@@ -1,5 +1,5 @@
-//! A pod as a task. What only its machine knows (where Spark and Java are) is left to `start.sh`, to
-//! which all text of users comes in variables and arguments.
+//! Builds the task for a pod. Machine-specific details (where Spark and Java are) are left to
+//! `start.sh`, which receives all user-supplied text through variables and arguments.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,11 +14,12 @@ use super::manifest::Program;
 use super::pod::{APP, Pod, Run};
 
 const SCRIPT: &str = include_str!("start.sh");
-/// How `start.sh` says that the machine has no fitting Spark, and no Java.
+/// The exit codes of `start.sh` for a machine without a matching Spark, and without Java.
 pub(super) const NO_SPARK: i32 = 121;
 pub(super) const NO_JAVA: i32 = 122;
 
-/// From SIGTERM to SIGKILL, at least and at most: an executor hands its shuffle files on meanwhile.
+/// The minimum and maximum time from SIGTERM to SIGKILL, during which an executor migrates its
+/// shuffle files.
 const GRACE_SECS: (u64, u64) = (60, 3600);
 const ARCHIVES: [&str; 6] = [".tgz", ".tar.gz", ".tar.xz", ".tar.zst", ".tar", ".zip"];
 
@@ -27,7 +28,7 @@ impl Core {
         let program = pod.program.as_deref()?;
         let mut env = self.environment(pod, program, run);
         for file in ["stdout", "stderr"] {
-            // Links on Spark's web page.
+            // Links in Spark's web UI.
             let path = format!(
                 "/frameworks/{}/executors/{}/runs/latest/{file}",
                 self.framework.as_ref()?,
@@ -61,7 +62,7 @@ impl Core {
                 drop(env.insert("SPARK_HOME".to_owned(), folder.to_owned()))
             }
             image => {
-                // Nothing that it writes outlives its container.
+                // Nothing written in a container outlives it, so disable the cache.
                 env.entry("ALLOT_SPARK_CACHE".to_owned()).or_default();
                 command = Command::in_image(image, command);
             }
@@ -114,7 +115,7 @@ impl Core {
         }
         let files = program.mounts.values().enumerate().flat_map(|(i, map)| {
             let files = self.map_of(pod, map).into_iter().flat_map(|map| &map.files);
-            // That one describes the machine from which the application was submitted.
+            // `spark-env.sh` describes the machine from which the application was submitted.
             files
                 .filter(|(file, _)| *file != "spark-env.sh")
                 .map(move |(file, content)| format!("conf-{i}/{file}={content}"))
@@ -128,7 +129,7 @@ impl Core {
     }
 }
 
-/// A path below a mounted config map, as it is called in the sandbox; other text as it is.
+/// Maps a path below a mounted config map to its location in the sandbox. Other text is unchanged.
 fn in_sandbox(program: &Program, text: &str) -> String {
     let moved = program.mounts.keys().enumerate().find_map(|(i, mount)| {
         let rest = text.strip_prefix(mount)?;

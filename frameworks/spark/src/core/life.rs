@@ -1,7 +1,8 @@
-//! What becomes of pods and applications when tasks end, agents go and drivers fall silent.
+//! The lifecycle of pods and applications: tasks that end, agents that are lost and drivers that
+//! stop responding.
 //!
-//! An executor that the cluster takes away is *deleted*, one that ends by itself *succeeds* or *fails*:
-//! only the latter counts against the job in Spark.
+//! An executor that the cluster takes away is *deleted*, while one that ends by itself *succeeds*
+//! or *fails*. Only a failure counts against the job in Spark.
 
 use std::time::Duration;
 
@@ -12,15 +13,16 @@ use super::launch::{NO_JAVA, NO_SPARK};
 use super::pod::{Exit, Leaving, Pod, Run, State};
 use super::{Core, Effect};
 
-/// A driver lists its pods every 30 s unless told otherwise.
+/// The timeout for an unresponsive driver. By default, a driver lists its pods every 30 s.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// While its watch is open it may be told otherwise, or its machine is gone without a word.
+/// The timeout while the driver's watch is open: it may be configured to list less often, or its
+/// machine may have vanished without closing the watch.
 const WATCHING_SILENCE_MAX: Duration = Duration::from_secs(600);
 /// An executor that fails sooner may have failed because of its machine.
 const START: Duration = Duration::from_secs(30);
-/// The grace of tasks whose work nobody wants any more.
+/// The grace period of tasks whose work is no longer needed.
 const SHORT_GRACE_SECS: u64 = 5;
-/// How many applications that have ended are remembered.
+/// How many ended applications are remembered.
 const ENDED_MAX: usize = 200;
 
 impl Core {
@@ -29,7 +31,7 @@ impl Core {
             self.kept.put("framework".to_owned(), &framework.as_str());
             self.framework = Some(framework);
         }
-        // Without a master their requests were not answered.
+        // Drivers' requests went unanswered while there was no master, so restart their timeouts.
         for app in self.apps.values_mut() {
             app.live.heard = self.now;
         }
@@ -59,7 +61,7 @@ impl Core {
         match pod.and_then(|pod| Some((pod.key(), pod.run()?.clone()))) {
             Some((key, run)) if is_over => self.on_over(&key, &run, update),
             Some((key, run)) => self.on_alive(&key, run, update.state),
-            // It was given up with its agent, which is back.
+            // The task was abandoned with its agent, which has returned.
             None => {
                 let grace = Duration::from_secs(SHORT_GRACE_SECS);
                 return self.scheduler.discard_orphan(update, Some(grace));
@@ -159,7 +161,7 @@ impl Core {
                 format!("an executor failed on {}: {}", run.host, exit.message),
             ));
         }
-        // Beyond 127 a signal ended it.
+        // An exit code above 127 means that a signal ended it.
         if (1..128).contains(&exit.code) && (!run.started || self.now.since(run.since) < START) {
             app.live.shun(&run.agent, self.now);
         } else {
@@ -172,7 +174,8 @@ impl Core {
         self.evict(key, why);
     }
 
-    /// A pod is over through no fault of its own. A driver's stays, for `spark-submit` to see its end.
+    /// Ends a pod through no fault of its own. A driver's pod is kept, so that `spark-submit` sees
+    /// its end.
     fn evict(&mut self, key: &str, why: &str) {
         if self.pods.get(key).is_some_and(|pod| pod.is_driver) {
             let exit = Exit {
@@ -207,8 +210,8 @@ impl Core {
         }
     }
 
-    /// Has a pod go. One with a task stays until that has ended: Spark would give up its shuffle
-    /// files while they are being handed on.
+    /// Stops a pod. One with a task remains until the task has ended, or Spark would discard its
+    /// shuffle files while they are being migrated.
     pub(super) fn stop_pod(&mut self, key: &str, why: &str, grace_secs: Option<u64>) {
         match self.pods.get(key).map(|pod| &pod.state) {
             Some(State::Launched(run)) if run.leaving.is_none() || grace_secs.is_some() => {
@@ -229,7 +232,8 @@ impl Core {
         }
     }
 
-    /// Kills a task that is leaving. A new leader does that when it hears that the task runs.
+    /// Kills a task that is being stopped. A new leader does so when the task is reported as
+    /// running.
     fn kill(&mut self, run: &Run) {
         if let Some(leaving) = &run.leaving {
             let grace = leaving.grace_secs.map(Duration::from_secs);
@@ -258,7 +262,8 @@ impl Core {
             }
         }
         self.keep_app(id);
-        // After a good end executors are on their way out, and one may be writing its class archive.
+        // After a successful end, executors are already exiting, and one may be writing its class
+        // archive.
         let grace = (outcome != Outcome::Finished).then_some(SHORT_GRACE_SECS);
         let going = self
             .pods_of(id)
@@ -306,7 +311,7 @@ impl Core {
         let silence = self.now.since(app.live.heard);
         match app.driver.as_ref().and_then(|key| self.pods.get(key)) {
             Some(driver) => matches!(driver.state, State::Incomplete) && silence >= SILENCE_MAX,
-            // Executors end when their driver does; while they run, its job goes on.
+            // Executors exit when their driver does, so the job is alive while they run.
             None if app.live.inherited && app.live.n_executors > 0 => false,
             None if self.watches.contains_key(id) => silence >= WATCHING_SILENCE_MAX,
             None => silence >= SILENCE_MAX,

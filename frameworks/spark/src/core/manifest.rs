@@ -1,4 +1,5 @@
-//! Pods and config maps as Spark sends them, checked. What cannot be honoured is refused by name.
+//! Parses and validates pods and config maps as Spark sends them. Unsupported features are rejected
+//! by name.
 
 use std::collections::BTreeMap;
 
@@ -10,15 +11,15 @@ use super::pod::{APP, KIND, Labels, Shape};
 
 /// The label that names the Unix user to run as.
 pub const USER_LABEL: &str = "allot-user";
-/// Files reach their sandbox in variables, and Linux takes none beyond 128 KiB.
+/// Files reach their sandbox in environment variables, which Linux limits to 128 KiB each.
 const FILE_LEN_MAX: usize = 120 * 1024;
 /// Task ids are a pod's name and a few characters more.
 const NAME_LEN_MAX: usize = 200;
 const LABELS_LEN_MAX: usize = 16 * 1024;
-/// Calls, blocks and the web page: the fixed ports of a pod would collide on one machine.
+/// For RPC, the block manager and the web UI. A pod's fixed ports would collide on one machine.
 const DRIVER_PORTS: u8 = 3;
 
-/// A pod that is asked for.
+/// A requested pod.
 #[derive(Debug, Clone)]
 pub struct NewPod {
     pub(super) name: String,
@@ -34,7 +35,7 @@ pub struct NewPod {
 /// What a pod runs.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Program {
-    /// Empty: Spark itself, as `args` say.
+    /// The command. If empty, Spark itself runs with `args`.
     pub(super) command: Vec<String>,
     pub(super) args: Vec<String>,
     pub(super) env: BTreeMap<String, String>,
@@ -49,12 +50,12 @@ pub(super) struct Program {
     pub(super) host_user: Option<String>,
 }
 
-/// A config map that is sent.
+/// A submitted config map.
 #[derive(Debug, Clone)]
 pub struct NewMap {
     pub(super) name: String,
     pub(super) labels: Labels,
-    /// The pod that it belongs to, where no label names its application.
+    /// The owning pod, used if no label names the application.
     pub(super) pod: Option<String>,
     pub(super) files: BTreeMap<String, String>,
 }
@@ -170,7 +171,7 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-/// A field that may be left out.
+/// Reads an optional field.
 fn field<T: for<'a> Deserialize<'a> + Default>(
     of: &Value,
     name: &'static str,
@@ -180,7 +181,7 @@ fn field<T: for<'a> Deserialize<'a> + Default>(
         .map_err(|error| SparkManifestError::InvalidField { name, error })
 }
 
-/// Names become keys, task ids, file names and parts of URLs.
+/// Validates a name. Names become keys, task IDs, file names and parts of URLs.
 pub(super) fn name(what: &'static str, given: &str) -> Result<String, SparkNameError> {
     let is_plain = given
         .chars()
@@ -206,10 +207,10 @@ pub(super) fn check_labels(labels: &Labels) -> Result<(), SparkManifestError> {
 }
 
 impl NewPod {
-    /// Reads a pod.
+    /// Parses a pod.
     ///
     /// # Errors
-    /// A sentence that names the field, and the setting of Spark behind it.
+    /// Fails with a message that names the field, and the Spark setting behind it.
     pub fn read(pod: &Value) -> Result<Self, SparkManifestError> {
         let (metadata, spec) = (&pod["metadata"], &pod["spec"]);
         let pod_name = name("metadata.name", text(&metadata["name"]))?;
@@ -286,22 +287,22 @@ impl NewPod {
         })
     }
 
-    /// Its name.
+    /// The pod's name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The Unix user that it names.
+    /// The Unix user that the pod requests.
     pub fn user(&self) -> Option<&str> {
         self.program.user.as_deref()
     }
 
-    /// Runs it under this account of its agent's host.
+    /// Runs the pod under this account on its agent's host.
     pub fn run_as(&mut self, account: String) {
         self.program.host_user = Some(account);
     }
 
-    /// Gives a driver what it needs to ask for executors on a secured cluster.
+    /// Gives a driver the credentials with which it requests executors on a secured cluster.
     pub fn entrust(&mut self, token: String, authorities: String) {
         if self.is_driver {
             self.program
@@ -349,7 +350,7 @@ fn mounts(spec: &Value, container: &Value) -> Result<BTreeMap<String, String>, S
             }
         }
     }
-    // Each once, so that a task is no larger than what was sent.
+    // Mount each map only once, so that a task is no larger than the request.
     let mounted = items(&container["volumeMounts"])
         .iter()
         .filter_map(|mount| {
@@ -392,20 +393,20 @@ fn shape(resources: &Value, n_ports: u8, is_relayed: bool) -> Result<Shape, Spar
     })
 }
 
-/// A quantity of Kubernetes in whole `unit`s, rounded up.
+/// Parses a Kubernetes quantity into whole `unit`s, rounded up.
 #[expect(clippy::cast_possible_truncation, reason = "the range is checked")]
 pub(super) fn quantity(text: &str, unit: f64) -> Option<u64> {
     let amount = SizeSyntax::Kubernetes.parse(text, 1.0)?;
-    // Less a hair, or 0.7 cores would be 701 thousandths.
+    // Subtract an epsilon, or 0.7 cores would become 701 thousandths.
     let units = (amount / unit - 1e-6).ceil();
     (1.0..1e9).contains(&units).then_some(units as u64)
 }
 
 impl NewMap {
-    /// Reads a config map.
+    /// Parses a config map.
     ///
     /// # Errors
-    /// A sentence that names the field or the file.
+    /// Fails with a message that names the field or the file.
     pub fn read(map: &Value) -> Result<Self, SparkManifestError> {
         let metadata = &map["metadata"];
         let files: BTreeMap<String, String> = field(map, "data")?;
@@ -429,8 +430,8 @@ impl NewMap {
     }
 }
 
-/// The labels that a JSON patch or a merge patch sets, or with `None` takes away. Nothing else of a
-/// pod changes: annotations mean nothing here.
+/// The labels that a JSON patch or a merge patch sets, or removes with `None`. Nothing else in a
+/// pod changes, and annotations are ignored.
 pub(super) fn relabelling(
     patch: &Value,
 ) -> Result<BTreeMap<String, Option<String>>, SparkManifestError> {

@@ -1,14 +1,16 @@
-//! Everything that is decided: no socket, no clock, no randomness but a seed's.
+//! The framework's decisions, with no sockets, no clock and only seeded randomness.
 //!
-//! - [`request`]: Kubernetes' routes, read; [`selector`] and [`manifest`]: what they bring.
-//! - `api`: the answers to them; `render`: a pod as Spark reads it.
-//! - `app`, `pod`: what is known; `books`: the one way to change it; `record`: what is durable.
-//! - `demand`: what is demanded of the master; `placement`: which pod goes where; `launch`: a pod as a
-//!   task, which `start.sh` begins.
+//! - [`request`]: parses Kubernetes' routes; [`selector`] and [`manifest`]: their parameters and
+//!   bodies.
+//! - `api`: the responses to them; `render`: a pod as Spark reads it.
+//! - `app`, `pod`: the state; `books`: the only way to change it; `record`: the persisted form.
+//! - `demand`: the demand stated to the master; `placement`: which pod goes where; `launch`: a pod
+//!   as a task, which `start.sh` starts.
 //! - `framework`: the core as the SDK's runtime drives it.
 //! - `admission`: the room that a driver needs.
-//! - `life`: what becomes of pods when tasks end, agents go and drivers fall silent.
-//! - [`view`], `why`: what people see; `survey`: what the cluster has.
+//! - `life`: what happens to pods when tasks end, agents are lost and drivers stop responding.
+//! - [`view`], `why`: views and explanations for users; `survey`: a snapshot of the cluster's
+//!   resources.
 
 mod admission;
 mod api;
@@ -49,43 +51,43 @@ pub use self::request::{Answer, Request};
 use self::selector::Selector;
 pub use self::survey::{Room, Survey};
 
-/// Names a request until it is answered, and a watch for as long as it lasts.
+/// Identifies a request until it is answered, and a watch for as long as it lasts.
 pub type RequestId = u64;
 
-/// How often silent drivers are looked for.
+/// The interval between checks for unresponsive drivers.
 const SWEEP_EVERY: Duration = Duration::from_secs(5);
 
-/// What happens.
+/// An input of the core.
 #[derive(Debug)]
 pub enum Input {
-    /// The SDK says something.
+    /// An event from the SDK.
     Event(Event),
     /// The master's plan; comes before each subscription and each batch of offers.
     Plan(Plan),
-    /// Somebody asks what he has the right to ask.
+    /// An authorized request.
     Request(RequestId, Request),
-    /// Whoever watched has gone.
+    /// A watch's client has disconnected.
     Unwatched(RequestId),
-    /// What the cluster has.
+    /// A snapshot of the cluster's resources.
     Survey(Survey),
-    /// The masters removed the framework while it was away, with its tasks.
+    /// The masters removed the framework and its tasks while it was disconnected.
     Removed,
-    /// [`Core::next_deadline`] has come.
+    /// [`Core::next_deadline`] is due.
     Tick,
 }
 
-/// What to do.
+/// An effect that the core requests.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
-    /// Say this to the master.
+    /// Send this call to the master.
     Call(Call),
-    /// The same with extras.
+    /// Send this call with extras.
     CallWith(Call, Extras),
-    /// Answer a request.
+    /// Respond to a request.
     Answer(RequestId, Answer),
-    /// Send lines of JSON to whoever watches.
+    /// Send lines of JSON to a watch's client.
     Tell(RequestId, Bytes),
-    /// Find out what the cluster has.
+    /// Fetch a snapshot of the cluster's resources.
     Survey,
 }
 
@@ -98,7 +100,7 @@ pub struct Stats {
     pub waiting: usize,
     /// Pods that have a task.
     pub running: usize,
-    /// Tasks launched since this process leads.
+    /// Tasks launched since this process became the leader.
     pub launched: u64,
     /// Pods that failed since then.
     pub failed: u64,
@@ -106,7 +108,8 @@ pub struct Stats {
     pub lost: u64,
 }
 
-/// The framework. Pods and config maps go by `namespace/name`, applications by Spark's id.
+/// The framework's core. Pods and config maps are keyed by `namespace/name`, and applications by
+/// Spark's ID.
 #[derive(Debug)]
 pub struct Core {
     random: Random,
@@ -118,9 +121,10 @@ pub struct Core {
     maps: BTreeMap<String, ConfigMap>,
     /// The pod of each live task.
     tasks: BTreeMap<TaskId, String>,
-    /// By role, the applications of which pods wait.
+    /// By role, the applications that have waiting pods.
     line: BTreeMap<Role, BTreeSet<String>>,
-    /// Namespace and selector of each watch, by the application that it names; `""`: none.
+    /// The namespace and selector of each watch, keyed by the application that it names, or by `""`
+    /// if it names none.
     watches: BTreeMap<String, BTreeMap<RequestId, (String, Selector)>>,
     survey: Option<Survey>,
     kept: record::Kept,
@@ -132,7 +136,7 @@ pub struct Core {
 }
 
 impl Core {
-    /// A framework that knows nothing yet and subscribes in `role`, suppressed.
+    /// Creates a framework without state that subscribes in `role`, with offers suppressed.
     pub fn new(role: Role, seed: u64, now: Timestamp) -> Self {
         Self {
             random: Random::new(seed),
@@ -154,7 +158,7 @@ impl Core {
         }
     }
 
-    /// Takes one fact in.
+    /// Handles one input.
     pub fn step(&mut self, now: Timestamp, input: Input) -> Effects<Record, Effect> {
         self.now = now;
         self.version = self.version.max(now.as_nanos() / 1000);
@@ -186,7 +190,7 @@ impl Core {
         }
     }
 
-    /// When [`Input::Tick`] next matters.
+    /// When the next [`Input::Tick`] is due.
     pub fn next_deadline(&self) -> Option<Timestamp> {
         let scheduler = self.scheduler.next_deadline();
         self.sweep_at().into_iter().chain(scheduler).min()

@@ -41,7 +41,7 @@ impl Workload for Core {
         // A driver takes the smaller of its offers and leaves the other to its executor.
         offers.rank_by(|a, b| Ranking::Pack.score(a, 0).cmp(&Ranking::Pack.score(b, 0)));
         offers.fill(|offer| {
-            // Pods that this offer passes over may need it after all.
+            // Pods that skip this offer may need it after all.
             if !earmarked.is_empty() {
                 offer.refuse_for(Duration::ZERO);
             }
@@ -81,7 +81,7 @@ impl Workload for Core {
         going.map(|app| app.role.clone()).collect()
     }
 
-    /// Executors leave in time and hand their shuffle files on. A driver cannot move.
+    /// Stops executors in time for them to migrate their shuffle files. A driver cannot move.
     fn vacate(&mut self, request: &VacateRequest) -> VacateReply {
         let pods = self.tasks.values().filter_map(|key| self.pods.get(key));
         let there = pods.filter(|pod| pod.run().is_some_and(|run| run.agent == request.agent));
@@ -121,8 +121,8 @@ impl Core {
                 })
     }
 
-    /// The oldest pod that fits, of the first application in line that has one.
-    /// Pods with `earmarked` offers at hand use only those, which spreads them.
+    /// The oldest fitting pod of the first queued application that has one. Pods with `earmarked`
+    /// offers use only those, which spreads them.
     fn next_for(&self, offer: &OpenOffer, earmarked: &BTreeSet<String>) -> Option<String> {
         let room = &(!offer.is_leaving()).then(|| offer.free().flattened())?;
         let line = self.in_line(&offer.role).into_iter();
@@ -154,7 +154,7 @@ impl Core {
 
     fn launch(&mut self, key: &str, offer: &mut OpenOffer) -> Option<()> {
         let pod = self.pods.get(key)?;
-        // A launch that came to nothing is repeated, and no task id is used twice.
+        // A dropped launch is repeated, and a task ID must not be reused.
         let id = format!("{}.{:08x}", pod.name, self.random.below(1 << 32));
         let address = offer
             .agent_url

@@ -1,4 +1,4 @@
-//! A pod: one executor or driver that Spark asked for.
+//! A pod: one executor or driver that Spark requested.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,18 +11,18 @@ use super::record::{instant, text};
 
 /// The label that names a pod's application.
 pub(super) const APP: &str = "spark-app-selector";
-/// The label that tells drivers from executors.
+/// The label that distinguishes drivers from executors.
 pub(super) const KIND: &str = "spark-role";
 
 pub(super) type Labels = BTreeMap<String, String>;
 
-/// What a pod needs.
+/// The resources that a pod needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Shape {
     pub(super) milli_cpus: u64,
     pub(super) mem_mib: u64,
     pub(super) n_ports: u8,
-    /// It runs on relayed agents, instead of all others.
+    /// Whether the pod runs only on relayed agents. Otherwise it runs only on the others.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_relayed: bool,
 }
@@ -35,7 +35,7 @@ impl Shape {
         )
     }
 
-    /// As the master is told.
+    /// The shape as it is stated to the master.
     pub(super) fn stated(self) -> demand::Shape {
         let mut shape = demand::Shape::new(self.scalars());
         shape.any_ports = self.n_ports.into();
@@ -74,7 +74,7 @@ pub(super) struct Pod {
     pub(super) name: String,
     pub(super) app: String,
     pub(super) is_driver: bool,
-    /// The resource version of its creation: its uid, and its place in line.
+    /// The resource version at its creation, which serves as its UID and its queue position.
     pub(super) number: u64,
     pub(super) version: u64,
     #[serde(with = "instant")]
@@ -83,14 +83,15 @@ pub(super) struct Pod {
     pub(super) container: String,
     pub(super) image: String,
     pub(super) shape: Shape,
-    /// What to run, until it runs: it is most of a pod's size, and holds its secrets.
+    /// The program, kept only until it runs: it makes up most of a pod's size, and holds its
+    /// secrets.
     pub(super) program: Option<Box<Program>>,
     pub(super) state: State,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum State {
-    /// A driver whose settings have not come: Spark sends them after the pod.
+    /// A driver whose settings have not arrived. Spark sends them after the pod.
     Incomplete,
     Waiting,
     Launched(Run),
@@ -104,21 +105,21 @@ pub(super) struct Run {
     pub(super) task: TaskId,
     #[serde(with = "text")]
     pub(super) agent: AgentId,
-    /// By which others reach its agent.
+    /// The host name or address at which its agent is reached.
     pub(super) host: String,
     pub(super) ports: Vec<u64>,
-    /// When it began to run; until then, when it was launched.
+    /// When the task started running or, until then, when it was launched.
     #[serde(with = "instant")]
     pub(super) since: Timestamp,
     pub(super) started: bool,
     pub(super) leaving: Option<Leaving>,
 }
 
-/// A task was told to end.
+/// A request to stop a task.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Leaving {
     pub(super) why: String,
-    /// `None`: as long as the pod asked for.
+    /// The grace period, or `None` for the one that the pod requested.
     pub(super) grace_secs: Option<u64>,
 }
 
@@ -127,7 +128,7 @@ pub(super) struct Exit {
     #[serde(with = "instant")]
     pub(super) at: Timestamp,
     pub(super) code: i32,
-    /// Kubernetes' word: `Completed`, `Error`, `OOMKilled` or `Evicted`.
+    /// The Kubernetes reason: `Completed`, `Error`, `OOMKilled` or `Evicted`.
     pub(super) reason: String,
     pub(super) message: String,
 }
@@ -149,7 +150,7 @@ impl Pod {
         }
     }
 
-    /// Its state in Kubernetes' words.
+    /// The pod's Kubernetes phase.
     pub(super) fn phase(&self) -> &'static str {
         match &self.state {
             State::Launched(run) if run.started => "Running",

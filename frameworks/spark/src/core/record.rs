@@ -1,5 +1,5 @@
-//! What is durable: JSON under the keys `framework`, `app/ID`, `map/NAMESPACE/NAME` and
-//! `pod/NAMESPACE/NAME`. This is format 1; a later one says so under the key `format`.
+//! The persisted state: JSON under the keys `framework`, `app/ID`, `map/NAMESPACE/NAME` and
+//! `pod/NAMESPACE/NAME`. This is format 1; later formats are named under the key `format`.
 
 use std::collections::BTreeMap;
 
@@ -11,15 +11,16 @@ use super::Core;
 use super::app::{App, ConfigMap};
 use super::pod::Pod;
 
-/// Beyond this nothing new is taken; the rest of the store is room for what is there to grow.
+/// Beyond this size, new objects are rejected. The rest of the store leaves room for existing ones
+/// to grow.
 pub(super) const LEN_MAX: usize = NAMESPACE_LEN_MAX / 4 * 3;
-/// What a record is counted more than its length: a pod grows by its task and its end.
+/// The allowance added to each record's length, since a pod later grows by its task and its exit.
 const GROWTH: usize = 1024;
 
 /// A key and its new value; `None` deletes it.
 pub type Record = (String, Option<Vec<u8>>);
 
-/// What is stored cannot be read.
+/// The stored state cannot be read.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "cannot read the stored key {key:?} ({problem}); if a later version wrote it, run that \
@@ -30,7 +31,7 @@ pub struct LoadError {
     problem: String,
 }
 
-/// What is to be written, and how much is there.
+/// The pending writes, and the size of the stored state.
 #[derive(Debug, Default)]
 pub(super) struct Kept {
     due: BTreeMap<String, Option<Vec<u8>>>,
@@ -65,10 +66,10 @@ impl Kept {
 }
 
 impl Core {
-    /// Goes on with what another process wrote.
+    /// Recovers the state that another process persisted.
     ///
     /// # Errors
-    /// The first key that cannot be read.
+    /// Returns the first key that cannot be read.
     pub fn load(
         role: Role,
         seed: u64,
@@ -76,7 +77,7 @@ impl Core {
         entries: impl IntoIterator<Item = (String, Vec<u8>)>,
     ) -> Result<Self, LoadError> {
         let mut core = Self::new(role, seed, now);
-        // In the order of keys, applications come before what belongs to them.
+        // In key order, applications come before their pods and config maps.
         for (key, value) in BTreeMap::from_iter(entries) {
             core.kept.count(&key, value.len());
             core.read(&key, &value).map_err(|problem| LoadError {

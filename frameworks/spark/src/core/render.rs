@@ -1,4 +1,4 @@
-//! A pod as Spark reads it. Its environment, which holds secrets, is never given back.
+//! Renders a pod as Spark reads it. Its environment, which holds secrets, is never returned.
 
 use serde_json::{Value, json};
 
@@ -27,7 +27,7 @@ pub(super) fn pod(pod: &Pod) -> Value {
     }
     let state = match &pod.state {
         State::Launched(run) if run.started => {
-            // A driver waits for this of its own pod before it asks for executors.
+            // A driver waits for this condition on its own pod before it requests executors.
             status["conditions"] = json!([{"type": "Ready", "status": "True"}]);
             if run.leaving.is_some() {
                 metadata["deletionTimestamp"] = json!(run.since.utc());

@@ -1,4 +1,4 @@
-//! What can be asked, and how method, path and body of Kubernetes' routes say it.
+//! The request types, and their parsing from the method, path and body of Kubernetes' routes.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -10,15 +10,15 @@ use serde_json::{Value, json};
 use super::manifest::{self, NewMap, NewPod, SparkManifestError, SparkNameError};
 use super::selector::Selector;
 
-/// The largest body: half of what the store takes as one value.
+/// The maximum body size: half of the store's limit for one value.
 pub const BODY_LEN_MAX: usize = 512 * 1024;
-/// The namespace of those who name none.
+/// The default namespace.
 pub const DEFAULT_NAMESPACE: &str = "default";
 
-/// What somebody asks.
+/// A request to the framework.
 #[derive(Debug, Clone)]
 pub enum Request {
-    /// Spark asks.
+    /// A request from Spark.
     Spark(Scope, Action),
     /// All applications, without their pods.
     List,
@@ -28,18 +28,18 @@ pub enum Request {
     Remove(String),
 }
 
-/// Where Spark asks, and in whose name.
+/// The namespace and caller of a request from Spark.
 #[derive(Debug, Clone)]
 pub struct Scope {
-    /// As the path has it.
+    /// The namespace in the path.
     pub namespace: String,
-    /// The role that it stands for.
+    /// The role that the namespace maps to.
     pub role: Role,
-    /// Who asks, on a secured cluster.
+    /// The caller, on a secured cluster.
     pub caller: Option<String>,
 }
 
-/// What Spark asks. Texts are names.
+/// An operation that Spark requests. The strings are object names.
 #[derive(Debug, Clone)]
 pub enum Action {
     CreatePod(Box<NewPod>),
@@ -51,12 +51,12 @@ pub enum Action {
     DeletePods(Selector),
     PutMap(NewMap),
     DeleteMaps(Selector),
-    /// Of services, network policies and claims: tasks use their machine's network and disk, so
-    /// there is nothing to make, list or delete, and this is the answer.
+    /// A fixed response for services, network policies and claims. Tasks use their machine's
+    /// network and disk, so there is nothing to create, list or delete.
     Needless(Value),
 }
 
-/// A status of HTTP and a body.
+/// An HTTP status and a body.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Answer {
     pub status: u16,
@@ -64,12 +64,12 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// All is well.
+    /// A successful response.
     pub fn ok(body: Value) -> Self {
         Self { status: 200, body }
     }
 
-    /// A refusal in Kubernetes' form, of which Spark prints the message.
+    /// An error response in Kubernetes' format, whose message Spark prints.
     pub fn refuse(status: u16, message: impl Into<String>) -> Self {
         let body = json!({"apiVersion": "v1", "kind": "Status", "status": "Failure", "code": status, "message": message.into()});
         Self { status, body }
@@ -101,10 +101,10 @@ pub enum SparkNamespaceError {
     },
 }
 
-/// The namespace that stands for a role: `eng--web` for `eng/web`.
+/// The namespace for a role: `eng--web` for `eng/web`.
 ///
 /// # Errors
-/// No namespace can.
+/// Fails if no namespace can represent the role.
 pub fn namespace_of(role: &Role) -> Result<String, SparkNamespaceError> {
     let namespace = manifest::name("the role", &role.as_str().replace('/', "--"))?;
     if namespace == DEFAULT_NAMESPACE || namespace.replace("--", "/") != role.as_str() {
@@ -114,10 +114,10 @@ pub fn namespace_of(role: &Role) -> Result<String, SparkNamespaceError> {
 }
 
 impl Scope {
-    /// Of a namespace, where the default one means `default_role`.
+    /// The scope of a namespace. The default namespace maps to `default_role`.
     ///
     /// # Errors
-    /// It stands for no role.
+    /// Fails if the namespace maps to no valid role.
     pub fn of(namespace: &str, default_role: &Role) -> Result<Self, SparkNamespaceError> {
         let namespace = manifest::name("spark.kubernetes.namespace", namespace)?;
         let role = match namespace.as_str() {
@@ -136,10 +136,10 @@ fn bad_request(error: impl Display) -> Answer {
     Answer::refuse(400, error.to_string())
 }
 
-/// Reads a request to Kubernetes' API.
+/// Parses a request to Kubernetes' API.
 ///
 /// # Errors
-/// The refusal.
+/// Returns the error response.
 pub fn read(
     (method, path): (&str, &str),
     query: &BTreeMap<String, String>,

@@ -6,10 +6,10 @@ use super::pod::{APP, KIND, Labels, Pod};
 
 const NAME: &str = "metadata.name";
 const PHASE: &str = "status.phase";
-/// Spark sends four at most, and each is tried on every change of a pod.
+/// Spark sends at most four, and each is evaluated on every change of a pod.
 const REQUIREMENTS_MAX: usize = 32;
 
-/// Which things are meant; the default means all.
+/// Selects objects. The default selects all.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Selector {
     labels: Vec<Requirement>,
@@ -40,7 +40,7 @@ pub enum SparkSelectorError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Requirement {
     key: String,
-    /// `None`: any value.
+    /// The allowed values, or `None` for any value.
     among: Option<BTreeSet<String>>,
     negated: bool,
 }
@@ -82,7 +82,7 @@ impl Requirement {
         value.is_some_and(|value| among.is_none_or(|among| among.contains(value))) != self.negated
     }
 
-    /// The one value that it allows for `key`.
+    /// The single value that the requirement allows for `key`, if any.
     fn fixes(&self, key: &str) -> Option<&str> {
         let among = self.among.as_ref().filter(|among| among.len() == 1)?;
         among
@@ -112,10 +112,10 @@ fn requirements(text: &str) -> Result<Vec<Requirement>, SparkSelectorError> {
 }
 
 impl Selector {
-    /// Reads the parameters `labelSelector` and `fieldSelector`.
+    /// Parses the parameters `labelSelector` and `fieldSelector`.
     ///
     /// # Errors
-    /// A sentence about the first part that is not understood.
+    /// Fails with a message about the first invalid part.
     pub fn parse(labels: &str, fields: &str) -> Result<Self, SparkSelectorError> {
         let (labels, fields) = (requirements(labels)?, requirements(fields)?);
         match fields
@@ -143,17 +143,18 @@ impl Selector {
         self.matches(&pod.name, pod.phase(), &pod.labels)
     }
 
-    /// The one application that it is about.
+    /// The single application that the selector is restricted to, if any.
     pub(super) fn app(&self) -> Option<&str> {
         self.labels.iter().find_map(|label| label.fixes(APP))
     }
 
-    /// The one name that it is about.
+    /// The single name that the selector is restricted to, if any.
     pub(super) fn name(&self) -> Option<&str> {
         self.fields.iter().find_map(|field| field.fixes(NAME))
     }
 
-    /// Whether it means all executors: a driver deletes those when it stops, and never before.
+    /// Whether the selector matches all executors. A driver deletes those when it stops, and never
+    /// before.
     pub(super) fn is_all_executors(&self) -> bool {
         let is_wide =
             |label: &Requirement| label.key == APP || label.fixes(KIND) == Some("executor");

@@ -1,30 +1,30 @@
-//! What the cluster has, and who has it. What is launched where is told by offers alone.
+//! A snapshot of the cluster's resources and their holders. Placement depends only on offers.
 
 use allotment_framework_sdk::cluster::{AgentDetails, Share};
 use allotment_framework_sdk::{Resources, Role};
 
 use super::pod::Shape;
 
-/// One look at the cluster.
+/// One snapshot of the cluster.
 #[derive(Debug, Clone, Default)]
 pub struct Survey {
-    /// The agents that take tasks.
+    /// The agents that accept tasks.
     pub rooms: Vec<Room>,
     /// All roles.
     pub shares: Vec<Share>,
 }
 
-/// What one agent has, reservations included.
+/// The resources of one agent, including reservations.
 #[derive(Debug, Clone)]
 pub struct Room {
-    /// Everything.
+    /// The total resources.
     pub total: Resources,
-    /// What no task uses.
+    /// The resources that no task uses.
     pub unused: Resources,
 }
 
 impl Survey {
-    /// From what the master says.
+    /// Builds a snapshot from the master's responses.
     pub fn of(agents: &[AgentDetails], shares: Vec<Share>) -> Self {
         let rooms = agents.iter().filter(|of| of.agent.active).map(|of| Room {
             total: of.agent.total.plus(&of.reserved),
@@ -36,14 +36,14 @@ impl Survey {
         }
     }
 
-    /// A role and those above it: all their quotas hold for it.
+    /// A role and its ancestors, all of whose quotas apply to it.
     pub(super) fn above(&self, role: &Role) -> impl Iterator<Item = &Share> {
         role.path()
             .filter_map(|role| self.shares.iter().find(|share| share.role == role.as_str()))
     }
 
-    /// Of what is open to a role in one `part` of each room: one that holds the shape, else the one
-    /// that holds most of it.
+    /// Considers the resources available to a role in one `part` of each agent. Returns those of an
+    /// agent that fits the shape, or else of the closest fit.
     pub(super) fn nearest(
         &self,
         part: fn(&Room) -> &Resources,

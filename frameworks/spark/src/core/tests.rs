@@ -1,4 +1,4 @@
-//! Stories over the core, with pods as Spark 4.3 sends them.
+//! Scenario tests of the core, with pods as Spark 4.3 sends them.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -16,7 +16,7 @@ const EXECUTOR: &str = include_str!("../../tests/executor.json");
 const DRIVER: &str = include_str!("../../tests/driver.json");
 const SETTINGS: &str = include_str!("../../tests/driver-settings.json");
 
-/// The core, and what has left it.
+/// The core and its recorded outputs.
 struct Process {
     core: Core,
     store: BTreeMap<String, Option<Vec<u8>>>,
@@ -168,7 +168,7 @@ impl Story {
         self.cluster.subscribed();
     }
 
-    /// The agent is full.
+    /// Sends a survey in which the agent is full.
     fn survey(&mut self, shares: Vec<Share>) {
         let room = Room {
             total: "cpus:4; mem:16384".parse().unwrap(),
@@ -357,7 +357,7 @@ fn another_process_goes_on_and_spares_drivers_that_cannot_reach_it() {
     story.restart();
     story.pass(3600);
     assert!(!story.kills());
-    // Its answer was lost.
+    // Spark retries because the response was lost.
     story.wants("a", 1..2, "1");
     assert_eq!((story.offer().len(), story.app("a").running), (1, 2));
 }
@@ -499,7 +499,7 @@ fn old_applications_are_forgotten_in_the_store_too() {
         story.wants(&format!("app{app}"), 0..1, "1");
     }
     story.pass(60);
-    // And the framework's id.
+    // The count includes the framework's ID.
     assert_eq!(
         story.process.borrow().store.values().flatten().count(),
         200 + 1

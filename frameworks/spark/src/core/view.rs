@@ -1,4 +1,4 @@
-//! What people see: the answers of `/v1/applications`. Times are seconds since the Unix epoch.
+//! The responses of `/v1/applications`. Times are seconds since the Unix epoch.
 
 use allotment_framework_sdk::{Fixed, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -10,12 +10,12 @@ use super::pod::{Pod, State};
 /// An application.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct AppView {
-    /// Spark's own.
+    /// Spark's application ID.
     pub id: String,
-    /// Empty until it asks for its first pod.
+    /// The name, which is empty until the first pod is requested.
     pub name: String,
     pub role: String,
-    /// Who began it, on a secured cluster.
+    /// The creator, on a secured cluster.
     pub owner: Option<String>,
     /// `client` or `cluster`.
     pub mode: String,
@@ -25,20 +25,20 @@ pub struct AppView {
     pub running: usize,
     /// Executors that wait for resources.
     pub waiting: usize,
-    /// What its executors hold.
+    /// The cores that its executors hold.
     pub cpus: f64,
     pub created: f64,
     pub ended: Option<f64>,
     /// The driver's exit code, if it ran in the cluster and has exited.
     pub exit_code: Option<i32>,
-    /// Spark's web page, while its driver runs in the cluster.
+    /// The URL of Spark's web UI, while its driver runs in the cluster.
     pub ui: Option<String>,
-    /// Why it waits or failed; else empty.
+    /// Why the application waits or failed. Empty otherwise.
     pub headline: String,
-    /// Why it stands as it does, in sentences; not in listings.
+    /// The explanation of its state, in sentences. Omitted in listings.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lines: Vec<String>,
-    /// The last pods that are gone, then those that are there; not in listings.
+    /// The most recently deleted pods, then the existing ones. Omitted in listings.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pods: Vec<PodView>,
 }
@@ -50,18 +50,18 @@ pub struct PodView {
     pub id: String,
     /// `waiting`, `starting`, `running` or `leaving`; then `finished`, `failed` or `gone`.
     pub state: String,
-    /// When Spark asked for it.
+    /// When Spark requested the pod.
     pub created: f64,
-    /// When it came into its state.
+    /// When the pod entered its state.
     pub since: f64,
     pub task: Option<String>,
     pub host: Option<String>,
-    /// Why it leaves or ended.
+    /// Why the pod is stopping or has ended.
     pub message: String,
 }
 
-/// The applications that `asked` means, of `apps` in the order of their creation: by id, name or id
-/// prefix. A name that was used several times means the running ones, or else the last run.
+/// Selects from `apps`, which are in creation order, by ID, name or ID prefix. A name that was used
+/// several times selects the running applications, or else the last run.
 pub fn select(mut apps: Vec<AppView>, asked: &str) -> Vec<AppView> {
     // Spark sends names as labels: `Word count.py` as `word-count-py`.
     let words = asked

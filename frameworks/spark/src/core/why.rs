@@ -1,4 +1,4 @@
-//! Why an application waits, in whose favour, and what would help.
+//! Explains why an application waits, who holds the resources, and what would help.
 
 use std::time::Duration;
 
@@ -9,18 +9,18 @@ use super::app::{App, Outcome};
 use super::pod::{Shape, State};
 use super::{Core, Survey};
 
-/// How many others a sentence names.
+/// The maximum number of other roles or applications that an explanation names.
 const NAMED: usize = 3;
-/// How long an executor's failure explains why others wait: longer than its agent is shunned.
+/// How long an executor's failure explains why others wait: longer than its agent is excluded.
 const FAILURE_MATTERS: Duration = Duration::from_secs(90);
 const SMALLER: &str = "request less with spark.executor.cores and spark.executor.memory (spark.driver.* for a \
      driver)";
 
-/// What stands in a pod's way.
+/// The reason why a pod cannot start.
 struct Obstacle {
     cause: String,
     remedy: String,
-    /// Others have what it needs.
+    /// Whether other work holds the resources that the pod needs.
     is_contended: bool,
 }
 
@@ -218,7 +218,7 @@ impl Core {
         }
     }
 
-    /// Who else of its role has executors, or gets the next one.
+    /// Describes the other applications in the role that have executors, or are ahead in the queue.
     fn neighbours(&self, id: &str, app: &App) -> Vec<String> {
         let others = self
             .apps
@@ -249,7 +249,8 @@ impl Core {
     }
 }
 
-/// The roles that have most, those that are owed something, and the application's own.
+/// Describes the roles that hold the most, those below their guarantee, and the application's own
+/// role.
 fn holders(survey: &Survey, own: &Role) -> Vec<String> {
     let is_owed = |share: &Share| !share.consumed.contains(&share.guarantees);
     let (own, mut others): (Vec<_>, Vec<_>) = survey

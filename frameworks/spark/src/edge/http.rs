@@ -25,16 +25,16 @@ use crate::core::{Answer, Request};
 
 type Shared = State<Arc<Process<Spark>>>;
 
-/// What `allot spark conf` must know: the answer to `GET /v1/site/NAMESPACE`.
+/// The settings that `allot spark conf` needs: the response to `GET /v1/site/NAMESPACE`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Site {
     /// See [`Config::shared`](crate::Config::shared).
     pub shared: Option<String>,
     /// See [`Config::distribution`](crate::Config::distribution).
     pub distribution: Option<String>,
-    /// On a secured cluster: what Spark shows in the name of whoever asked.
+    /// On a secured cluster, the token with which Spark acts on the caller's behalf.
     pub token: Option<String>,
-    /// On a secured cluster: whom Spark is to trust, in PEM.
+    /// On a secured cluster, the CA certificates that Spark must trust, in PEM.
     pub authorities: Option<String>,
 }
 
@@ -194,7 +194,8 @@ async fn kubernetes(
     }
 }
 
-/// The events of a watch. The runtime ends them with the permission to see them.
+/// Streams the events of a watch. The runtime ends the stream if the permission to see them is
+/// revoked.
 fn stream(events: mpsc::Receiver<Bytes>) -> Response {
     let lines = futures_util::stream::unfold(events, |mut events| async move {
         let line = events.recv().await?;

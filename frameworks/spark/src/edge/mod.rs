@@ -37,7 +37,7 @@ pub const DESCRIPTOR: Descriptor = Descriptor {
     start: |launch| Box::pin(start(launch.into())),
 };
 
-/// Starts to serve. Until a master is reached, requests are answered 503.
+/// Starts serving. Until a master is reached, requests get a 503 response.
 ///
 /// # Errors
 /// The settings are invalid, or the port is taken.
@@ -81,7 +81,7 @@ impl Service for Spark {
     async fn lead(&self, term: Term<'_, Self>) -> anyhow::Result<((), Cluster, Option<Signer>)> {
         let stored = term.stored.extract_if(.., |(key, _)| key == token::KEY);
         let mut secret = stored.last().map(|(_, secret)| secret);
-        // None is made without TLS, where anyone could read it and use it later.
+        // No secret is created without TLS, where anyone could read it and use it later.
         if secret.is_none() && self.config.credentials.are_there() {
             secret = Some(token::secret()?);
             let record = (token::KEY.to_owned(), secret.clone());
@@ -170,7 +170,7 @@ async fn survey(cluster: Cluster) -> Option<Survey> {
     Some(Survey::of(&agents.ok()?, shares.ok()?))
 }
 
-/// Tells the core what the cluster has, if something waits.
+/// Sends the core a new snapshot of the cluster if any pods are waiting.
 async fn refresh_survey(process: &Process<Spark>, leader: &Leader<Spark>) {
     if leader.handle.peek(|core| core.stats().waiting > 0).await == Ok(true) {
         let survey = survey(process.cluster.clone()).await;

@@ -1,7 +1,7 @@
 //! Bearer tokens for Spark, whose client cannot read the keys of the cluster's certificates.
 //!
-//! Whoever shows a certificate gets one. Like a certificate it says who somebody is and never what he
-//! may do, and it is worth something to this framework alone.
+//! Any caller that presents a certificate gets one. Like a certificate, a token carries an identity
+//! and no permissions. It is valid only for this framework.
 
 use std::time::Duration;
 
@@ -11,11 +11,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use ring::hmac;
 
-/// Where the store has the secret.
+/// The store key of the signing secret.
 pub(super) const KEY: &str = "secret";
-/// Tells them from tokens that the masters know.
+/// Distinguishes these tokens from those of the masters.
 pub(super) const PREFIX: &str = "allot-spark.";
-/// As long as certificates.
+/// The same lifetime as certificates.
 const LIFE: Duration = Duration::from_secs(90 * 24 * 3600);
 
 pub(super) fn secret() -> anyhow::Result<Vec<u8>> {
@@ -39,7 +39,7 @@ impl Signer {
         format!("{PREFIX}{}.{}", BASE64.encode(&claim), BASE64.encode(tag))
     }
 
-    /// Whose it is, if it is good now.
+    /// The token's identity, if it is currently valid.
     pub(super) fn verify(&self, token: &str, now: Timestamp) -> Option<(Kind, String)> {
         let (claim, tag) = token.strip_prefix(PREFIX)?.split_once('.')?;
         let claim = BASE64.decode(claim).ok()?;

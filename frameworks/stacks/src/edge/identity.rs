@@ -1,4 +1,4 @@
-//! Who the caller is, and which stack a name means for them.
+//! The caller's identity, and the resolution of stack names for that caller.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::StackName;
 
 #[derive(Debug)]
 pub struct Identity {
-    /// With the permissions that the masters report. The servers enforce them.
+    /// The caller, with the permissions that the masters report. The servers enforce them.
     pub caller: Caller,
     /// The cluster has users and teams.
     pub is_secured: bool,
@@ -47,7 +47,8 @@ impl Identity {
         self.caller.can(Right::Administer, Object::Cluster)
     }
 
-    /// The top-level paths that the caller was granted `run` for, apart from the queue's.
+    /// The top-level paths on which the caller has the `run` permission, except `batch` and
+    /// `pools`.
     pub fn teams(&self) -> BTreeSet<String> {
         let paths = self
             .caller
@@ -64,7 +65,7 @@ impl Identity {
             .collect()
     }
 
-    /// A member of one team need not name it.
+    /// Qualifies a stack name with a team. A member of exactly one team may omit it.
     pub fn qualify(&self, name: &StackName) -> anyhow::Result<StackName> {
         if let Some(team) = name.team() {
             self.caller

@@ -136,7 +136,7 @@ async fn queued(batch: &mut Batch) -> anyhow::Result<BTreeMap<u32, JobClusterVie
         .collect())
 }
 
-/// `None` if the cluster was never submitted.
+/// The health of a job cluster, or `None` if it was never submitted.
 async fn health(
     batch: &mut Batch,
     id: u32,
@@ -280,7 +280,7 @@ impl Session<'_> {
         }
     }
 
-    /// Only clusters with the job's name, whatever ids the record has.
+    /// Removes only the clusters that have the job's name, regardless of the IDs in the record.
     pub(super) async fn remove_jobs(&self, record: &Record) -> anyhow::Result<()> {
         let mut batch = connect(self.ctx).await?;
         let queued = queued(&mut batch).await?;

@@ -1,4 +1,4 @@
-//! The key that lets one process change a stack, and that fences its commits.
+//! The lease that lets a single process change a stack, and that fences its commits.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -11,11 +11,11 @@ use tokio::sync::Mutex;
 use crate::StackName;
 use crate::engine::{Fault, Op, lease_key};
 
-/// How long a killed command blocks the next.
+/// The lease duration, which is how long a killed command blocks the next one.
 const LEASE: Duration = Duration::from_secs(6);
-/// Also how long a second command needs to see that the first one lives.
+/// The renewal interval. A second command needs this long to see that the holder is alive.
 const RENEWAL: Duration = Duration::from_millis(1500);
-/// How long the masters may be away. A new leader starts every lease again.
+/// How long to retry while the masters are unavailable. A new leader restarts every lease.
 const PATIENCE: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -23,9 +23,9 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub struct Lease {
     store: Store,
     key: String,
-    /// Names this process, for people and for itself.
+    /// Identifies this process, both in messages and to recognize its own lease.
     holder: String,
-    /// Commits take turns, because each changes it.
+    /// The lease key's version. Commits are serialized, because each one changes it.
     version: Mutex<u64>,
     renewed: Cell<Instant>,
 }
@@ -109,7 +109,7 @@ impl Lease {
                     self.renewed.set(sent);
                     return Ok(());
                 }
-                // An earlier try may have got through. Writing the same values again is harmless.
+                // An earlier attempt may have succeeded. Writing the same values again is harmless.
                 Err(StoreError::Conflict { .. }) => match holder(&self.store, &self.key).await {
                     Ok(Some(entry)) if entry.value == self.holder => *version = entry.version,
                     Ok(_) => {
@@ -128,7 +128,7 @@ impl Lease {
         }
     }
 
-    /// Makes sure that the lease outlasts a request that is about to be sent.
+    /// Ensures that the lease outlasts a request that is about to be sent.
     pub async fn check(&self) -> Result<(), Fault> {
         match self.renewed.get().elapsed() < LEASE / 2 {
             true => Ok(()),
@@ -146,7 +146,7 @@ impl Lease {
         }
     }
 
-    /// If this fails, the lease expires.
+    /// Releases the lease. If that fails, the lease expires.
     pub async fn release(&self) {
         let release = async {
             // A renewal may have been cancelled after it was sent, so the version is read.

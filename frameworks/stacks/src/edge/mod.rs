@@ -16,7 +16,7 @@ use std::path::PathBuf;
 
 use crate::template::{S3, code};
 
-/// What applying a template needs of this machine.
+/// The local files and settings needed to apply a template.
 #[derive(Default)]
 pub struct Files {
     pub directory: PathBuf,

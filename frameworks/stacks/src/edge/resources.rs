@@ -27,7 +27,8 @@ use crate::engine::{Health, Observed, Record, Write};
 use crate::template::code;
 use crate::{Kind, Quota, Team, placeholder};
 
-/// S3 has no listing that every server allows, so buckets are asked for, several at a time.
+/// Not every S3 server allows listing buckets, so they are probed individually, this many at a
+/// time.
 const BUCKETS_AT_ONCE: usize = 16;
 
 pub(super) type Wanted<'a> = BTreeMap<&'a str, &'a Record>;
@@ -59,7 +60,7 @@ impl Session<'_> {
         Ok(url)
     }
 
-    /// A request to the framework of apps, functions or pools.
+    /// Sends a request to the services, functions or pools framework.
     async fn ask(
         &mut self,
         kind: Kind,
@@ -113,7 +114,7 @@ impl Session<'_> {
         Ok(found)
     }
 
-    /// Those of `wanted` that exist.
+    /// Returns the resources in `wanted` that exist.
     pub(super) async fn find(
         &mut self,
         kind: Kind,
@@ -294,7 +295,7 @@ impl Session<'_> {
                     spec,
                 )
             }
-            // With force, because the deployment to replace is often one that is stuck.
+            // Forced, because the deployment being replaced is often stuck.
             Kind::App => {
                 let (request, spec) = match how {
                     Write::Create => (AppsRequest::create().force(true), spec),
@@ -310,7 +311,7 @@ impl Session<'_> {
         self.ask(kind, method, &target, body(spec)).await.map(drop)
     }
 
-    /// Uploads a function's code. That of an earlier revision is still on the server.
+    /// Uploads a function's code. The code of an earlier revision is still on the server.
     async fn upload(&mut self, function: &Value) -> anyhow::Result<()> {
         let hash = function["code"]["zip"].as_str().unwrap_or_default();
         let key = (
@@ -403,7 +404,7 @@ impl Session<'_> {
                 })
                 .collect()
         };
-        // With force, because a rollback must be able to return to a lower limit.
+        // Forced, because a rollback must be able to return to a lower limit.
         let request = SetQuotaRequest {
             role: role.to_owned(),
             limits: amounts(quota.limit),
@@ -457,7 +458,7 @@ impl Session<'_> {
             .map(drop)
     }
 
-    /// The value of a fact.
+    /// Resolves a cluster fact, such as an address that a placeholder refers to.
     pub(super) async fn look_up(&mut self, key: &str) -> anyhow::Result<Option<String>> {
         Ok(match key {
             placeholder::FUNCTIONS => {
@@ -490,7 +491,7 @@ impl Session<'_> {
                     pool.as_ref()
                         .is_none_or(|pool| it.attributes.contains(pool))
                 });
-                // An agent that no pool will stop is the better address.
+                // Prefer the address of an agent that no pool will stop.
                 let order = |it: allotment_proto::allot::AgentView| {
                     (
                         it.attributes.iter().any(|it| it.starts_with("allot.pool:")),

@@ -15,11 +15,11 @@ use crate::engine::{Cluster, Fault, Live, NAMESPACE, Op, Options, Record, Run, S
 use crate::placeholder::Values;
 use crate::{Kind, Resource, StackName};
 
-/// How long a request is repeated while its framework fails over.
+/// How long a request is retried while its framework fails over.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// A shorter wait is not worth a line.
+/// Waits shorter than this print no progress line.
 const QUIET_TIME: Duration = Duration::from_secs(2);
 
 pub struct Session<'a> {
@@ -34,7 +34,7 @@ pub struct Session<'a> {
     store: Store,
     /// `None` for a command that only reads.
     lease: Option<&'a Lease>,
-    /// When something was last written, and when the engine last looked.
+    /// The times of the last write and of the engine's last poll.
     changed: Instant,
     looked: Instant,
 }
@@ -94,7 +94,7 @@ impl<'a> Session<'a> {
         self.lease()?.check().await
     }
 
-    /// Sends a request under the lease, and again while its server is unreachable.
+    /// Sends a request under the lease, retrying while its server is unreachable.
     async fn send(
         &mut self,
         kind: Kind,
@@ -182,7 +182,7 @@ impl Cluster for Session<'_> {
     }
 
     async fn write(&mut self, how: Write, record: &Record, spec: &Value) -> Result<(), Fault> {
-        // The first try may have created it.
+        // The first attempt may have created the resource.
         let request = async |session: &mut Self, is_repeated| {
             let how = if is_repeated && how == Write::Create {
                 Write::Update

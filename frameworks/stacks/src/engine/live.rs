@@ -15,12 +15,12 @@ use crate::{Key, Kind, OWNER_LABEL};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case", tag = "state", content = "reason")]
 pub enum Health {
-    /// It does. A job has succeeded.
+    /// It matches its definition. A job has succeeded.
     #[default]
     Ready,
-    /// It may yet.
+    /// It may still become healthy, and waits for this reason.
     Waiting(String),
-    /// It will not.
+    /// It will not become healthy, for this reason.
     Failed(String),
 }
 

@@ -54,7 +54,7 @@ pub enum Write {
     Suspend,
 }
 
-/// All that the engine asks of the world.
+/// The engine's interface to the cluster.
 #[expect(async_fn_in_trait, reason = "the engine runs on one thread")]
 pub trait Cluster {
     /// The keys and values that start with `prefix`.
@@ -73,9 +73,9 @@ pub trait Cluster {
     async fn remove(&mut self, record: &Record) -> Result<(), Fault>;
     /// What `allot why` says about an app or a job that is waited for.
     async fn explain(&mut self, record: &Record) -> Vec<String>;
-    /// Waits a little, says for what, and returns how long that was.
+    /// Waits briefly, reports the reason, and returns the elapsed time.
     async fn pause(&mut self, reason: &str) -> Duration;
-    /// Tells of progress.
+    /// Reports progress.
     fn tell(&mut self, text: &str);
 }
 
@@ -91,7 +91,7 @@ pub enum Outcome {
 /// One command's work on one stack.
 #[derive(Debug)]
 pub struct Run<'a, C> {
-    /// The world.
+    /// The cluster.
     pub cluster: &'a mut C,
     /// The stack, as it is stored.
     pub state: State,
@@ -120,7 +120,7 @@ impl<C: Cluster> Run<'_, C> {
         self.survey(goal).await.0
     }
 
-    /// The same, with what was seen.
+    /// Plans the way to `goal`, and also returns the observed resources.
     pub async fn survey(&mut self, goal: &Goal) -> (Plan, Live) {
         let is_template = goal.source == Source::Template;
         // A stored bucket may name any server, and a finished job is not looked up.

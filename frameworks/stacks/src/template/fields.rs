@@ -1,4 +1,4 @@
-//! Typed access to a map of properties. A property that nobody takes is refused.
+//! Typed access to a map of properties. A property that is never taken is rejected.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -1,4 +1,4 @@
-//! The suite's own books: what a module was told, and what it must therefore know.
+//! The suite's model: the state that a module must have, given its inputs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,11 +21,12 @@ pub(super) struct Framework {
 #[derive(Debug)]
 pub(super) struct Agent {
     pub(super) active: bool,
-    /// Its total as it is now; `used` is empty.
+    /// The agent with its current total; `used` is empty.
     pub(super) spec: AgentSpec,
     pub(super) held: BTreeMap<Client, Resources>,
     pub(super) unavailability: Option<Unavailability>,
-    /// Who was asked to leave, and from when each may be asked again; `None`: not answered.
+    /// The frameworks that were sent an inverse offer, and when each may be sent another. `None`
+    /// means unanswered.
     pub(super) asked: BTreeMap<FrameworkId, Option<Timestamp>>,
 }
 
@@ -37,7 +38,7 @@ pub(super) struct Filter {
     pub(super) until: Timestamp,
 }
 
-/// Beyond so many per client and agent a module may forget one; so do these books.
+/// A module may drop filters beyond this many per client and agent. The model does the same.
 const FILTERS_MAX: usize = 16;
 
 #[derive(Debug, Default)]
@@ -45,14 +46,14 @@ pub(super) struct Books {
     pub(super) frameworks: BTreeMap<FrameworkId, Framework>,
     pub(super) agents: BTreeMap<AgentId, Agent>,
     pub(super) filters: Vec<Filter>,
-    /// With what is left of them.
+    /// The demands, with their remaining counts.
     pub(super) demands: BTreeMap<Client, Demand>,
     pub(super) quotas: BTreeMap<Role, Quota>,
     pub(super) paused: bool,
     last: Vec<Allocation>,
     /// The last call ended before its round did.
     pub(super) unfinished: bool,
-    /// No fact since the last round, which was at that time.
+    /// The time of the last round, if no input has arrived since.
     pub(super) quiet_since: Option<Timestamp>,
 }
 
@@ -97,7 +98,7 @@ impl Books {
         &self.last
     }
 
-    /// Everything held anywhere.
+    /// All allocations on all agents.
     pub(super) fn all_held(&self) -> Vec<(AgentId, Grant)> {
         let agents = self.agents.iter();
         let held = agents.flat_map(|(id, agent)| agent.held.iter().map(move |held| (id, held)));
@@ -122,7 +123,7 @@ impl Books {
         self.agents.get(agent).map(Agent::free)
     }
 
-    /// Who was sent an inverse offer and has not answered.
+    /// The unanswered inverse offers.
     pub(super) fn inverse_waiting(&self) -> Vec<(AgentId, FrameworkId)> {
         let agents = self.agents.iter();
         agents
@@ -133,7 +134,7 @@ impl Books {
             .collect()
     }
 
-    /// Whether a conversion would pull a shared volume from under somebody.
+    /// Whether a conversion would change a shared volume that another client holds.
     pub(super) fn copies_elsewhere(
         &self,
         agent: &AgentId,
@@ -158,7 +159,7 @@ impl Books {
         made_before || with_others || !agent.spec.total.contains(&shared)
     }
 
-    /// What counts against the quota of a role, by name.
+    /// The amounts charged to a role's quota, by resource name.
     pub(super) fn consumed(&self, role: &Role) -> Amounts {
         let below = |other: &Role| other == role || role.is_ancestor_of(other);
         let mut consumed = Amounts::new();
@@ -187,7 +188,7 @@ impl Books {
         })
     }
 
-    /// Writes down a fact and what was answered.
+    /// Applies an input and the module's response to the model.
     pub(super) fn note(&mut self, fact: &Fact, told: &Told) {
         self.quiet_since = None;
         match fact {
@@ -261,7 +262,8 @@ impl Books {
                 });
             }
             Fact::SetDemand(id, role, demand) => self.set_demand(id, role, demand.as_ref()),
-            // It changes what is kept, and no offer breaks a law by it.
+            // Pending tasks only affect accumulations, so they cannot make an offer violate an
+            // invariant.
             Fact::SetPending(..) => {}
             Fact::SetWeight(..) => {}
             Fact::SetQuota(role, quota) => {
@@ -294,7 +296,7 @@ impl Books {
         self.frameworks.insert(id.clone(), framework);
     }
 
-    /// Filters of these clients end.
+    /// Removes the filters of the matching clients.
     fn forget_wants(&mut self, of: impl Fn(&Client) -> bool) {
         self.filters.retain(|filter| !of(&filter.client));
     }
@@ -412,7 +414,7 @@ impl Books {
     }
 }
 
-/// How many bundles the resources are, when they are bundles and nothing else.
+/// The number of bundles in `resources`, if they consist of whole bundles only.
 pub(super) fn bundles_of(resources: &Resources, bundle: &Amounts) -> Option<u32> {
     let mut sums: BTreeMap<&str, u64> = BTreeMap::new();
     for (name, _, value) in resources.iter() {

@@ -1,24 +1,24 @@
-//! What happens to a small cluster, as steps that are drawn from a seed.
+//! Histories of a small cluster: sequences of steps generated from a seed.
 //!
-//! Numbers in steps pick among what exists when they are played, so that a history stays
-//! meaningful when a part of it is left out.
+//! The numbers in a step select among whatever exists when it is replayed, so a history stays
+//! meaningful when some of its steps are removed.
 
 use fastrand::Rng;
 
-/// How many agents, frameworks and roles steps speak of.
+/// The number of agents that steps refer to.
 pub const AGENTS: u8 = 6;
-/// See [`AGENTS`].
+/// The number of frameworks that steps refer to. See also [`AGENTS`].
 pub const FRAMEWORKS: u8 = 4;
-/// See [`AGENTS`]; they nest.
+/// The roles that steps refer to, some of them nested. See also [`AGENTS`].
 pub const ROLES: [&str; 6] = ["*", "eng", "eng/web", "eng/web/api", "ops", "ops/ci"];
 
 /// One step of a history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// A framework subscribes, or changes what it wants: roles and suppressed ones as bits, and
-    /// numbers that pick capabilities, constraints and the smallest bundle.
+    /// A framework subscribes or updates its subscription. Roles are bit sets; the other numbers
+    /// select capabilities, constraints and the minimum offer size.
     Subscribe {
-        /// Which framework.
+        /// The framework.
         framework: u8,
         /// Its roles.
         roles: u8,
@@ -26,102 +26,102 @@ pub enum Step {
         suppressed: u8,
         /// Bits of its capabilities.
         can: u8,
-        /// Which constraints and smallest bundle.
+        /// Selects the constraints and the minimum offer size.
         wants: u8,
     },
     /// A framework disconnects.
     Deactivate(u8),
-    /// A framework is gone.
+    /// A framework is removed.
     RemoveFramework(u8),
     /// An agent registers.
     AddAgent {
-        /// Which one.
+        /// The agent.
         agent: u8,
-        /// What it has.
+        /// Selects its resources.
         shape: u8,
-        /// What runs there already.
+        /// Selects the resources already in use.
         used: u8,
     },
     /// An agent is activated or deactivated.
     SetActive(u8, bool),
-    /// An agent is gone.
+    /// An agent is removed.
     RemoveAgent(u8),
-    /// An agent will be away, or will not.
+    /// An agent's maintenance window is set or cleared.
     Unavailability(u8, u8),
-    /// The inverse offer that was sent last to one of those who wait is answered.
+    /// One of the outstanding inverse offers is answered.
     AnswerInverse {
         /// Picks the inverse offer.
         which: u8,
-        /// For how many seconds; 0: may be asked again at once.
+        /// The seconds until another one may be sent; 0 means immediately.
         secs: u8,
     },
-    /// Something held comes back.
+    /// Allocated resources are recovered.
     GiveBack {
-        /// Picks what.
+        /// Selects the allocation.
         which: u8,
-        /// Which part of it.
+        /// Selects the part of it.
         part: u8,
-        /// How.
+        /// Selects the kind of recovery.
         how: u8,
     },
-    /// Everything that the last round granted comes back.
+    /// All grants of the last round are recovered.
     GiveAllBack {
-        /// How.
+        /// Selects the kind of recovery.
         how: u8,
     },
-    /// Resources become others.
+    /// Resources are converted.
     Convert {
-        /// Which agent.
+        /// The agent.
         agent: u8,
-        /// Picks a holder there, or what is free.
+        /// Selects a holder on the agent, or its free resources.
         holder: u8,
-        /// What becomes what.
+        /// Selects the conversion.
         into: u8,
     },
-    /// No offers in these roles (bits).
+    /// Suppresses offers in these roles (a bit set).
     Suppress(u8, u8),
-    /// Offers again in these roles (bits).
+    /// Revives offers in these roles (a bit set).
     Revive(u8, u8),
     /// A demand is stated or withdrawn.
     Demand {
-        /// By which framework.
+        /// The framework.
         framework: u8,
-        /// In which role.
+        /// The role.
         role: u8,
-        /// Which bundle; none: withdrawn.
+        /// Selects the bundle; a value with no bundle withdraws the demand.
         bundle: u8,
-        /// How many.
+        /// The number of bundles.
         count: u8,
     },
-    /// A framework says what it would start, or no longer says so.
+    /// A framework reports its pending tasks, or withdraws the report.
     Pending {
-        /// Which framework.
+        /// The framework.
         framework: u8,
-        /// In which role.
+        /// The role.
         role: u8,
-        /// Which sizes; none: it no longer says so.
+        /// Selects the task sizes; 0 withdraws the report.
         sizes: u8,
-        /// How many of each.
+        /// The number of tasks of each size.
         count: u8,
     },
     /// A role's weight.
     Weight(u8, u8),
     /// A role's quota.
     Quota {
-        /// Which role.
+        /// The role.
         role: u8,
         /// Picks guarantees.
         guarantee: u8,
         /// Picks limits.
         limit: u8,
     },
-    /// No rounds.
+    /// Pauses allocation.
     Pause,
-    /// Rounds again.
+    /// Resumes allocation.
     Resume,
-    /// A round, some time later; `twice`: and another one at the same time.
+    /// Advances time and runs a round. With `twice`, runs a second round at the same time.
     Round {
-        /// Picks how much later.
+        /// Selects how far time advances.
         after: u8,
         /// Whether it is repeated.
         twice: bool,
@@ -129,21 +129,21 @@ pub enum Step {
 }
 
 impl Step {
-    /// The steps of the history with this seed. Every third one is mostly about declines that last,
-    /// so that agents come to be refused by everybody.
+    /// Generates the history for this seed. Every third history consists mostly of long declines,
+    /// so that some agents end up filtered by every framework.
     pub fn history(seed: u64, steps: usize) -> Vec<Self> {
         let mut rng = Rng::with_seed(seed);
         let declining = seed.is_multiple_of(3);
         (0..steps)
             .map(|n| match (declining, n) {
-                // First there must be something to decline.
+                // The first steps create something to decline.
                 (true, 40..) => Self::draw_decline(&mut rng),
                 _ => Self::draw(&mut rng),
             })
             .collect()
     }
 
-    /// A step that is likely to be a round, or to decline what the last one granted.
+    /// Generates a step that is most likely a round or a decline of the last round's grants.
     fn draw_decline(rng: &mut Rng) -> Self {
         match rng.u8(0..100) {
             0..44 => Self::Round {
@@ -151,7 +151,7 @@ impl Step {
                 twice: false,
             },
             44..84 => Self::GiveAllBack {
-                // Fruitless, and refused for 5 s, a minute or ever.
+                // An unused offer, filtered for 5 s, a minute or indefinitely.
                 how: 8 * rng.u8(4..8) + rng.u8(4..8),
             },
             84..90 => Self::GiveBack {
@@ -164,7 +164,7 @@ impl Step {
         }
     }
 
-    /// The next step that this generator draws.
+    /// Generates a random step.
     pub fn draw(rng: &mut Rng) -> Self {
         let framework = rng.u8(0..FRAMEWORKS);
         let agent = rng.u8(0..AGENTS);

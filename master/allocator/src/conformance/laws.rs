@@ -1,4 +1,4 @@
-//! What must hold of every module, whatever it prefers.
+//! The invariants of every module, regardless of its policy.
 
 use allotment_types::{AgentId, FrameworkId, Lot, Name, Resources, Role, Timestamp, Value};
 
@@ -7,7 +7,7 @@ use crate::constraint::Described;
 use crate::{Allocation, Allocator, Common, MinAllocatable, RoleSpec, Round};
 
 impl Books {
-    /// Holds a round against what was told before it.
+    /// Checks a round against the inputs that preceded it.
     pub(super) fn judge(&mut self, now: Timestamp, round: &Round) -> Result<(), String> {
         if self.paused && !round.is_empty() {
             return Err(format!("the module made decisions while paused: {round:?}"));
@@ -45,7 +45,7 @@ impl Books {
         for (role, before) in limited.iter().zip(&before) {
             self.within_limits(role, before)?;
         }
-        // `note` grants for good what was only tried here.
+        // Undo the trial grants; `note` applies them permanently.
         for (agent, held) in self.agents.values_mut().zip(held) {
             agent.held = held;
         }
@@ -103,7 +103,7 @@ impl Books {
         }
     }
 
-    /// Until when the client refuses this bundle of this agent.
+    /// The expiry of a client's filter that covers this bundle on this agent.
     fn filter(&self, client: &Client, agent: &AgentId, bundle: &Resources) -> Option<Timestamp> {
         let ours = self.filters.iter();
         let mut ours = ours.filter(|f| f.client == *client && f.agent == *agent);
@@ -154,7 +154,7 @@ impl Books {
         Ok(())
     }
 
-    /// Compares what the module says of its books.
+    /// Compares the state that the module reports with the model.
     pub(super) fn compare(&self, module: &dyn Allocator) -> Result<(), String> {
         for (id, agent) in &self.agents {
             let (free, held) = (module.free(id), module.held(id));
@@ -191,11 +191,11 @@ impl Books {
         Ok(())
     }
 
-    /// After a round: what somebody would take is not left lying, and time alone brings news only
-    /// later.
+    /// Checks after a round that no resources a client would accept are idle, and that the next
+    /// deadline is in the future.
     ///
-    /// Looked at only where no quota and no hole may keep it for others, and of clients without
-    /// a demand.
+    /// Idle resources are checked only if no quota or accumulation could withhold them, and only
+    /// for clients without a demand.
     pub(super) fn nothing_lies_idle(
         &self,
         now: Timestamp,
@@ -265,7 +265,7 @@ fn failing_constraint(spec: &RoleSpec, agent: &Agent) -> Option<String> {
     })
 }
 
-/// Whether a bundle is large enough for what the client wants, or for the usual.
+/// Whether a bundle meets the client's minimum offer size, or the default minimum.
 fn is_worth(bundle: &Resources, spec: &RoleSpec) -> bool {
     let usual: MinAllocatable = Common::default().min_allocatable;
     let min = spec.min_allocatable.as_ref().unwrap_or(&usual);

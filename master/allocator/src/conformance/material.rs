@@ -1,4 +1,4 @@
-//! What small clusters are made of: agents with lots of every kind, and what frameworks want.
+//! Fixtures for small clusters: agents with every kind of lot, and framework specifications.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -68,7 +68,7 @@ fn volume(id: &str) -> Disk {
     }
 }
 
-/// What an agent of this shape has.
+/// The total resources of an agent of this shape.
 fn shape(which: u8) -> Resources {
     match which % 10 {
         0 => resources("cpus:4; mem:4096; disk:10000; ports:[31000-31010]; tags:{a,b}"),
@@ -142,7 +142,7 @@ pub(super) fn agent(n: u8, which: u8, used: u8) -> AgentSpec {
         0..5 => Vec::new(),
         5 => vec![grant(1)],
         6 => vec![grant(3), grant(1)],
-        // More than there is: the second is cut to what the first left.
+        // More than the agent has: the second grant is truncated to what the first leaves.
         _ => vec![grant(3), grant(5)],
     };
     let text = AttributeValue::Text(format!("r{}", n % 2));
@@ -211,7 +211,7 @@ pub(super) fn framework(
     }
 }
 
-/// A part of `of`; of what cannot be divided, all or nothing.
+/// Selects a part of `of`. Indivisible resources are taken whole or not at all.
 pub(super) fn part(of: &Resources, part: u8) -> Resources {
     let in_both = |asked: Resources| of.minus(&of.minus(&asked));
     match part {
@@ -229,7 +229,7 @@ pub(super) fn part(of: &Resources, part: u8) -> Resources {
                 Value::Ranges(_) | Value::Set(_) => half,
             }),
         4 => of.filter(|_, lot| !lot.is_plain()),
-        // More than there is, by far.
+        // Far more than any agent has.
         _ => resources("cpus:100; mem:100000; disk:99; gpus:9; ports:[1-65535]; tags:{a,z}"),
     }
 }
@@ -254,7 +254,7 @@ pub(super) fn recovery(how: u8) -> Recovery {
     }
 }
 
-/// What of `there` becomes what; `None` when there is nothing of that kind.
+/// Selects a conversion of `there` as a (from, to) pair. `None` if there is nothing suitable.
 pub(super) fn conversion(there: &Resources, into: u8) -> Option<(Resources, Resources)> {
     let relabel = |pick: &dyn Fn(&Name, &Lot) -> bool, change: &dyn Fn(&mut LotInfo)| {
         let from = there.filter(pick);
@@ -380,7 +380,7 @@ pub(super) fn quota(guarantee: u8, limit: u8) -> Quota {
     Quota { guarantees, limits }
 }
 
-/// How long before the next round.
+/// The delay before the next round.
 pub(super) fn pause(which: u8) -> Duration {
     const SECS: [u64; 16] = [0, 0, 0, 0, 1, 1, 1, 2, 2, 5, 5, 10, 31, 61, 300, 700];
     Duration::from_secs(SECS[usize::from(which) % SECS.len()])

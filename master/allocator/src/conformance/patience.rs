@@ -1,4 +1,5 @@
-//! Nobody starves: how many rounds a client waits while what it wants comes free.
+//! Starvation checks: bounds the number of rounds that a client waits while resources are
+//! available.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,23 +9,25 @@ use allotment_types::{FrameworkId, Timestamp};
 use super::material;
 use crate::{AgentSpec, Allocator, FrameworkSpec, Grant, Recovery, RoleSpec};
 
-/// A client is offered something after so many rounds per client at the latest. Fair modules
-/// need one; a lottery among `n` that misses somebody 32 × `n` times has odds of e^-32.
+/// The maximum number of rounds, per client, before each client must get an offer.
+///
+/// Fair modules need one. A lottery among `n` clients misses a given one 32 × `n` times with
+/// probability e^-32.
 const ROUNDS_PER_CLIENT: u32 = 32;
 
-/// Who waits how.
+/// The parameters of one starvation scenario.
 #[derive(Debug, Clone, Copy)]
 struct Crowd {
     frameworks: u8,
     agents: u8,
-    /// All in one role, or each in its own.
+    /// Whether all frameworks share one role; otherwise each has its own.
     one_role: bool,
-    /// How long a declined bundle is refused.
+    /// The filter duration of each decline.
     refuse_for: Duration,
 }
 
-/// Crowds whose frameworks decline whatever they are offered, as idle frameworks do: everybody
-/// must still be asked. And a framework among them that uses what it is offered must get it.
+/// Runs scenarios in which frameworks decline every offer, as idle frameworks do. Each must still
+/// get offers, and a framework that keeps its offers must get all agents.
 pub(super) fn starving(make: &impl Fn() -> Box<dyn Allocator>) -> Result<(), String> {
     for frameworks in [2, 7] {
         for one_role in [true, false] {
@@ -67,7 +70,8 @@ fn gather(module: &mut dyn Allocator, crowd: Crowd) -> Vec<FrameworkId> {
     ids
 }
 
-/// One round; everybody but `keeper` declines. Returns who was offered something.
+/// Runs one round in which every framework but `keeper` declines. Returns the frameworks that got
+/// offers.
 fn round(
     module: &mut dyn Allocator,
     now: Timestamp,

@@ -1,10 +1,11 @@
-//! The shortest history that still shows a fault.
+//! Minimizes a failing history.
 
 use super::history::Step;
 
-/// Leaves out ever smaller pieces while the fault stays; returns what is left and the fault.
+/// Removes ever smaller runs of steps as long as the failure persists. Returns the remaining steps
+/// and the failure.
 ///
-/// `broken` says what is wrong with a history; it must say so of `steps`.
+/// `broken` returns the failure of a history, if any. It must return one for `steps`.
 pub fn shortest(
     mut steps: Vec<Step>,
     broken: impl Fn(&[Step]) -> Option<String>,

@@ -1,4 +1,4 @@
-//! Turns steps into facts about a small cluster, and plays them.
+//! Turns steps into module calls for a small cluster, and replays them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::{
     Round, Unavailability,
 };
 
-/// One call of a module, with what it is told.
+/// One call of a module, with its arguments.
 #[derive(Debug, Clone, PartialEq)]
 #[expect(
     missing_docs,
@@ -46,19 +46,19 @@ pub enum Fact {
     Allocate(Timestamp),
 }
 
-/// What a module answered.
+/// A module's response to a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Told {
-    /// Nothing; most facts have no answer.
+    /// No response, as for most calls.
     Nothing,
-    /// Whether resources were converted.
+    /// The result of a conversion.
     Converted(Result<(), ConvertError>),
-    /// What a round decided.
+    /// The result of a round.
     Decided(Round),
 }
 
 impl Fact {
-    /// Tells the module.
+    /// Makes this call on the module.
     pub fn tell(&self, module: &mut dyn Allocator) -> Told {
         match self {
             Self::AddFramework(id, spec) => module.add_framework(id, spec.clone()),
@@ -97,7 +97,7 @@ impl Fact {
     }
 }
 
-/// A cluster that steps happen to.
+/// A simulated cluster that steps are applied to.
 #[derive(Debug, Default)]
 pub struct World {
     now: Timestamp,
@@ -105,7 +105,8 @@ pub struct World {
 }
 
 impl World {
-    /// What the step means here and now; nothing when it speaks of what does not exist.
+    /// The calls that the step translates to in the current state. Empty if it refers to something
+    /// that does not exist.
     pub fn facts(&mut self, step: &Step) -> Vec<Fact> {
         let now = self.now;
         match *step {
@@ -228,7 +229,7 @@ impl World {
 
     fn conversion(&self, agent: &AgentId, holder: u8, into: u8) -> Option<Fact> {
         let held = self.books.held_on(agent);
-        // Every second time what is free.
+        // Half of the time, convert free resources.
         let (holder, there) = match pick(&held, holder / 2) {
             Some((client, resources)) if holder.is_multiple_of(2) => {
                 (Some(client.clone()), resources.clone())
@@ -245,15 +246,15 @@ impl World {
         })
     }
 
-    /// Writes down what was told and answered, without holding it against the laws.
+    /// Records a call and its response without checking the invariants.
     pub fn note(&mut self, fact: &Fact, told: &Told) {
         self.books.note(fact, told);
     }
 
-    /// Writes down what was told and answered.
+    /// Records a call and its response, and checks the invariants.
     ///
     /// # Errors
-    /// The law that the answer, or what the module says of its books afterwards, breaks.
+    /// The invariant violated by the response, or by the state that the module reports afterwards.
     pub fn record(
         &mut self,
         fact: &Fact,
@@ -271,10 +272,10 @@ impl World {
         Ok(())
     }
 
-    /// Ends the history: a last round to its end, then everything goes.
+    /// Ends the history: completes a last round, then removes all agents and frameworks.
     ///
     /// # Errors
-    /// The law that was broken on the way.
+    /// The invariant that was violated along the way.
     pub fn wind_up(&mut self, module: &mut dyn Allocator) -> Result<(), String> {
         self.play(&Fact::Resume, module)?;
         self.round_to_its_end(module)?;
@@ -302,7 +303,7 @@ impl World {
         self.record(fact, &told, module)
     }
 
-    /// However little a call does, a round comes to its end.
+    /// Calls `allocate` until the round completes, which it must however small the budget is.
     fn round_to_its_end(&mut self, module: &mut dyn Allocator) -> Result<(), String> {
         for _ in 0..CALLS_MAX {
             self.play(&Fact::Allocate(self.now), module)?;
@@ -317,7 +318,7 @@ impl World {
     }
 }
 
-/// A round among a handful of agents and frameworks has fewer looks than this.
+/// A round with a handful of agents and frameworks needs fewer evaluations than this.
 const CALLS_MAX: usize = 10_000;
 
 fn role_n(n: u8) -> Role {

@@ -1,4 +1,4 @@
-//! Accumulated resources: what becomes free on one agent is kept for a client until its task fits.
+//! Accumulations: resources freed on one agent are set aside for a client until its task fits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,34 +14,34 @@ use super::slab::Slot;
 use super::sums::{Sums, fixed};
 use crate::{Accumulation, Kept};
 
-/// One that is kept.
+/// An accumulation on one agent.
 #[derive(Debug)]
 struct Entry {
     client: Slot,
     size: Size,
-    /// What was free on the agent when this was decided. When more is, it is decided anew.
+    /// The agent's free resources when this was last decided. It is reviewed once more is free.
     seen: Bundle,
     since: Timestamp,
     until: Timestamp,
 }
 
-/// What was kept on an agent where it is being decided anew.
+/// An accumulation that is temporarily lifted while it is under review.
 #[derive(Debug)]
 struct Reviewed {
     agent: Slot,
     entry: Entry,
-    /// Which of its client's it was, in their order, and what is promised by those after it.
+    /// Its index among its client's accumulations. `later` is the total size of those after it.
     at: usize,
     later: Sums,
 }
 
-/// The accumulations that are kept, and who waits.
+/// The current accumulations, and the clients that may need one.
 #[derive(Debug, Default)]
 pub(crate) struct Accumulations {
     by_agent: BTreeMap<Slot, Entry>,
     ends: BTreeSet<(Timestamp, Slot)>,
     by_role: BTreeMap<Slot, u32>,
-    /// Clients that take offers and may wait for more than comes free at once.
+    /// The active clients whose tasks may need more than is freed at one time.
     waiting: FixedBitSet,
     n_waiting: usize,
     /// Agents whose accumulation ended in this round.
@@ -50,7 +50,7 @@ pub(crate) struct Accumulations {
 }
 
 impl Accumulations {
-    /// The agents where accumulations are kept.
+    /// The agents that have an accumulation.
     pub(crate) fn agents(&self) -> impl Iterator<Item = Slot> + '_ {
         self.by_agent.keys().copied()
     }
@@ -67,7 +67,7 @@ impl Accumulations {
         self.waiting.contains(client as usize)
     }
 
-    /// How many are kept for clients of a role.
+    /// The number of accumulations for clients of a role.
     pub(crate) fn of_role(&self, role: Slot) -> u32 {
         self.by_role.get(&role).copied().unwrap_or(0)
     }
@@ -77,9 +77,9 @@ impl Accumulations {
     }
 }
 
-/// Accumulations begin and end.
+/// Starting and ending accumulations.
 impl Books {
-    /// Whether anything is kept for anybody.
+    /// Whether the settings allow accumulations.
     pub(crate) const fn keeps_any(&self) -> bool {
         self.settings.kept_percent > 0 && self.settings.holes_per_role > 0
     }
@@ -103,7 +103,7 @@ impl Books {
         self.enter(agent, entry, before.map(|reviewed| reviewed.at));
     }
 
-    /// `at`: which of its client's it is; `None`: the latest.
+    /// Inserts an accumulation at index `at` among its client's, or last if `None`.
     fn enter(&mut self, agent: Slot, entry: Entry, at: Option<usize>) {
         let size = &entry.size;
         let state = &mut self.clients[entry.client];
@@ -121,7 +121,8 @@ impl Books {
         self.note_kept_from_guarantees(agent);
     }
 
-    /// What is kept goes to guarantees as soon as one is unsatisfied: that is news for the agent.
+    /// Marks an agent with an accumulation for re-examination, because an unsatisfied guarantee
+    /// takes precedence over the accumulation.
     pub(crate) fn note_kept_from_guarantees(&mut self, agent: Slot) {
         let kept = self.roles.n_guaranteed > 0 && self.agents[agent].accumulation.is_some();
         self.news.bound.grow(agent as usize + 1);
@@ -148,7 +149,7 @@ impl Books {
         Some(entry)
     }
 
-    /// The agent keeps no accumulation any more.
+    /// Ends the agent's accumulation, if it has one.
     pub(crate) fn end_accumulation(&mut self, agent: Slot) {
         if self.forget_accumulation(agent).is_some() {
             self.accumulations.ended.push(agent);
@@ -164,7 +165,7 @@ impl Books {
         }
     }
 
-    /// Ends accumulations for more tasks than the client says it has, the latest first.
+    /// Ends the accumulations that exceed the client's reported number of tasks, newest first.
     pub(crate) fn end_surplus(&mut self, client: Slot) {
         let Some(wants) = &self.clients[client].wants else {
             return;
@@ -195,8 +196,8 @@ impl Books {
         }
     }
 
-    /// Ends accumulations on agents where nothing came free for long; there are no new ones there
-    /// for as long, and longer each time.
+    /// Ends accumulations on agents where nothing was freed within the timeout. Such an agent gets
+    /// no new one for the same duration, doubled on each further failure.
     pub(crate) fn end_accumulations(&mut self, now: Timestamp) {
         while let Some((until, agent)) = self.accumulations.ends.first().copied()
             && until <= now
@@ -208,8 +209,10 @@ impl Books {
         }
     }
 
-    /// Opens what is kept on an agent to others, when more came free there since and its client may
-    /// not have it yet. Says whether it did; [`Self::end_review`] must follow.
+    /// Opens an agent's accumulation to other clients if more was freed there since the last
+    /// decision and its client's task still cannot be granted.
+    ///
+    /// Returns whether it did. [`Self::end_review`] must follow.
     pub(crate) fn begin_review(&mut self, now: Timestamp, agent: Slot) -> bool {
         let Some(entry) = self.accumulations.by_agent.get(&agent) else {
             return false;
@@ -246,12 +249,13 @@ impl Books {
         true
     }
 
-    /// Somebody else has it.
+    /// Drops the accumulation under review, because another client got the resources.
     pub(crate) fn lose_reviewed(&mut self) {
         self.accumulations.reviewed = None;
     }
 
-    /// Nobody else took what was kept, or it is not `decided` yet whether somebody does.
+    /// Restores the accumulation under review if no other client took the resources. `decided` is
+    /// false if the agent's evaluation is not finished.
     pub(crate) fn end_review(&mut self, now: Timestamp, decided: bool) {
         if let Some(reviewed) = self.accumulations.reviewed.take() {
             let Reviewed {
@@ -275,7 +279,7 @@ impl Books {
         }
     }
 
-    /// Keeps the list of clients that may wait.
+    /// Updates the client's membership in the set of waiting clients.
     pub(crate) fn list_waiting(&mut self, client: Slot) {
         let state = &self.clients[client];
         let waits = state.place.is_some() && state.wants.as_ref().is_some_and(|w| w.may_wait());
@@ -292,12 +296,12 @@ impl Books {
     }
 }
 
-/// As long, twice, four times as long and so on.
+/// Exponential backoff: `time`, doubled for each previous failure.
 pub(crate) fn growing(time: Duration, in_vain: u32) -> Duration {
     time.saturating_mul(1_u32.checked_shl(in_vain).unwrap_or(u32::MAX))
 }
 
-/// What is told of them.
+/// Queries about accumulations.
 impl Books {
     /// What must fit on the agent before this client is granted anything there.
     pub(crate) fn size_kept_for(&self, agent: Slot, client: Slot) -> Option<&Size> {
@@ -310,8 +314,8 @@ impl Books {
         entry.map(|entry| &entry.size)
     }
 
-    /// What is promised to the client later than what is being decided anew: that must not take it
-    /// from the client.
+    /// The total of the client's accumulations that are newer than the one under review. They must
+    /// not count against the client in that review.
     pub(crate) fn promised_later(&self, client: Slot) -> Option<&Sums> {
         let reviewed = self.accumulations.reviewed.as_ref();
         let reviewed = reviewed.filter(|reviewed| reviewed.entry.client == client);
@@ -327,7 +331,7 @@ impl Books {
         Some(&self.accumulations.by_agent.get(&agent)?.size)
     }
 
-    /// The accumulations that are kept, by agent.
+    /// The current accumulations, sorted by agent.
     pub(crate) fn kept_accumulations(&self) -> Vec<Kept> {
         let agents = self.accumulations.by_agent.keys();
         let mut kept: Vec<Kept> = agents.filter_map(|agent| self.kept_on(*agent)).collect();
@@ -335,7 +339,7 @@ impl Books {
         kept
     }
 
-    /// The accumulation that is kept on an agent.
+    /// The accumulation on an agent, if any.
     pub(crate) fn kept_on(&self, agent: Slot) -> Option<Kept> {
         let entry = self.accumulations.by_agent.get(&agent)?;
         let state = &self.clients[entry.client];

@@ -1,4 +1,4 @@
-//! Agents: what they have, who holds it, and where they are.
+//! Agents: their resources, allocations and attributes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,31 +13,32 @@ use super::sums::{Kinds, Scalars, Sums};
 use crate::Unavailability;
 use crate::constraint::Described;
 
-/// An agent that registered.
+/// A registered agent.
 #[derive(Debug)]
 pub(crate) struct Agent {
     pub(crate) id: AgentId,
-    /// Counts registrations, from 0; never used twice.
+    /// The registration sequence number, from 0. Never reused.
     pub(crate) registration: u64,
     pub(crate) active: bool,
     pub(crate) total: Bundle,
-    /// What nobody holds, shared lots left out: those are always free.
+    /// The unallocated resources, excluding shared lots, which are always free.
     pub(crate) free: Bundle,
     pub(crate) held: Vec<(Slot, Bundle)>,
     pub(crate) about: Box<About>,
     pub(crate) filters: AgentFilters,
-    /// For which client an accumulation is kept here.
+    /// The client that has an accumulation on this agent.
     pub(crate) accumulation: Option<Slot>,
-    /// No new one before this, and how often in a row nothing came of them here.
+    /// The earliest time for a new accumulation, and the number of consecutive ones that timed out
+    /// here.
     pub(crate) paused: (Timestamp, u32),
-    /// To which client the last one was granted, until it answers.
+    /// The client and size of the last granted accumulation, until that client responds.
     pub(crate) granted_kept: Option<(Slot, Size)>,
     pub(crate) leaving: Option<Box<Leaving>>,
-    /// Which shared lots were offered, in the round of that number.
+    /// A round number, and the shared lots offered in that round.
     pub(crate) shared_given: Option<Box<(u64, Resources)>>,
 }
 
-/// What constraints look at.
+/// The agent properties that constraints test.
 #[derive(Debug)]
 pub(crate) struct About {
     pub(crate) hostname: String,
@@ -45,12 +46,12 @@ pub(crate) struct About {
     pub(crate) domain: Option<FaultDomain>,
 }
 
-/// An agent that will be away.
+/// An agent's scheduled maintenance.
 #[derive(Debug)]
 pub(crate) struct Leaving {
     pub(crate) unavailability: Unavailability,
-    /// Who was asked to leave; with the time from which on they may be asked again, when they
-    /// answered.
+    /// The frameworks that were sent an inverse offer. For those that answered, the earliest time
+    /// for the next one.
     pub(crate) asked: BTreeMap<FrameworkId, Option<Timestamp>>,
 }
 
@@ -82,7 +83,7 @@ impl Agent {
         }
     }
 
-    /// What a holding counts in shares: copies of a shared volume once.
+    /// The amounts that an allocation contributes to shares. Copies of a shared volume count once.
     pub(crate) fn counted(&self, held: &Bundle, kinds: &Kinds) -> Counted {
         if !held.shared {
             return Counted::Plain(Arc::clone(held));

@@ -1,4 +1,4 @@
-//! Two clients compared, where their ways through the tree of roles part.
+//! Compares two clients at the point where their paths in the role tree diverge.
 
 use std::cmp::Ordering;
 
@@ -9,13 +9,13 @@ use super::sizes::SizeInfo;
 use super::slab::Slot;
 use super::sums::{Ratio, Scalars, Sums};
 
-/// What competes where the ways of two clients through the tree of roles part.
+/// The entity that competes for a client at the point where two clients' paths diverge.
 #[derive(Debug, Clone, Copy)]
 enum Side {
     Client(Slot),
     /// The clients of a role itself.
     Own(Slot),
-    /// A role and all below it.
+    /// A role with its descendants.
     Role(Slot),
 }
 
@@ -40,7 +40,7 @@ impl Books {
         (l.1, r.1)
     }
 
-    /// What a side holds and is promised, and its weight.
+    /// A side's allocated amounts, accumulating amounts and weight.
     fn sums_of(&self, side: Side) -> (&Sums, &Sums, u64) {
         match side {
             Side::Client(client) => {
@@ -63,7 +63,7 @@ impl Books {
         held.dominant(&self.totals, weight)
     }
 
-    /// The share of the client's side if it held what is promised to it, and `more`.
+    /// The share that the client's side would have with its accumulations and `more` added.
     fn share_with_promised(&self, client: Slot, side: Side, more: &Scalars) -> Ratio {
         let (held, promised, weight) = self.sums_of(side);
         let earlier = self.promised_later(client).map(|later| {
@@ -81,13 +81,13 @@ impl Books {
         self.share_of(mine) < self.share_of(theirs)
     }
 
-    /// Which of two clients comes first: the order of the tree.
+    /// Orders two clients as the role tree does.
     pub(crate) fn compare(&self, left: Slot, right: Slot) -> Ordering {
         let (l, r) = self.sides(left, right);
         self.standing_of(l).cmp(&self.standing_of(r))
     }
 
-    /// What decides the place of a side.
+    /// The sort key of a side.
     fn standing_of(&self, side: Side) -> (Standing, &str) {
         match side {
             Side::Client(client) => {
@@ -103,8 +103,8 @@ impl Books {
         }
     }
 
-    /// Whether `client` has less than `other`, and not more with everything that is promised to it
-    /// and `size`; or nothing at all yet.
+    /// Whether `client` has a lower share than `other` and would not exceed it with its
+    /// accumulations plus `size`. The second condition is waived if it has nothing at all yet.
     pub(crate) fn has_less(&self, client: Slot, other: Slot, size: &SizeInfo) -> bool {
         let (mine, theirs) = self.sides(client, other);
         let theirs = self.share_of(theirs);
@@ -112,7 +112,7 @@ impl Books {
         self.share_of(mine) < theirs && (with(&size.scalars) <= theirs || with(&[]) == Ratio::ZERO)
     }
 
-    /// Which of two clients has less, what is promised to them counted.
+    /// Orders two clients by share, including their accumulations.
     pub(crate) fn compare_with_promised(&self, left: Slot, right: Slot) -> Ordering {
         let (l, r) = self.sides(left, right);
         let share = |client, side| self.share_with_promised(client, side, &[]);

@@ -1,8 +1,7 @@
-//! The books: who holds what, and everything that follows from it.
+//! The allocator's state: all allocations and everything derived from them.
 //!
-//! Every fact ends here. What is derived (shares, consumption, the order of clients, what a round
-//! must look at) is kept up to date at once, in time that does not depend on how much else there
-//! is.
+//! Every input updates this state. Derived data (shares, quota consumption, the client order,
+//! pending changes) is maintained incrementally, at a cost independent of the cluster's size.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,49 +21,51 @@ use super::slab::{Slab, Slot};
 use super::sums::{Kind, Sums, Totals};
 use crate::{Capabilities, Settings};
 
-/// Everything that is known.
+/// Agents, frameworks and roles, with their allocations and shares.
 #[derive(Debug)]
 pub(crate) struct Books {
     pub(crate) settings: Settings,
-    /// The configured smallest bundles.
+    /// The configured minimum offer size.
     pub(crate) least: Appetite,
     pub(crate) bundles: Bundles,
     pub(crate) totals: Totals,
     /// Unreserved and free on active agents.
     pub(crate) available: Sums,
-    /// The totals changed, so every share did.
+    /// Whether the cluster totals changed, which invalidates every share.
     stale: bool,
-    /// Some framework was given no rank of its own: there was no room among the others.
+    /// Whether a framework got no distinct rank because there was no gap between its neighbours.
     crowded: bool,
     pub(crate) frameworks: Slab<Framework>,
     pub(crate) framework_slots: BTreeMap<FrameworkId, Slot>,
     pub(crate) clients: Slab<Client>,
-    /// Clients that take offers.
+    /// The active clients: those that accept offers.
     pub(crate) takers: FixedBitSet,
     pub(crate) roles: Roles,
     pub(crate) agents: Slab<Agent>,
     pub(crate) agent_slots: BTreeMap<AgentId, Slot>,
     pub(crate) registrations: u64,
     pub(crate) expiries: Expiries,
-    /// Clients that step aside from what they declined.
+    /// The clients that are deprioritized after repeated declines.
     pub(crate) deprioritised: super::patience::Deprioritised,
     pub(crate) news: News,
-    /// Rounds begun, or asked for in a pause.
+    /// The number of rounds started, including those requested while paused.
     pub(crate) rounds: u64,
     /// Calls of `allocate`.
     pub(crate) calls: u64,
-    /// A round that the last call did not bring to its end.
+    /// The round that the last call left unfinished.
     pub(crate) under_way: Option<Box<super::progress::Progress>>,
     pub(crate) paused: bool,
     pub(crate) restrictions: crate::Restrictions,
-    /// The registration behind the agent that was granted last.
+    /// The registration number after that of the most recently granted agent. Round-robin placement
+    /// resumes here.
     pub(crate) turn: u64,
-    /// Grants so far, and demands.
+    /// The number of grants so far. The next field counts demands.
     pub(crate) grants: u64,
     pub(crate) demands: u64,
     pub(crate) accumulations: super::accumulation::Accumulations,
     pub(crate) maintenance: super::maintenance::Maintenance,
-    /// As of the end of the last round.
+    /// The spare amounts at the end of the last round. The next field is the quota change counter
+    /// at that time.
     pub(crate) spare_seen: Sums,
     pub(crate) changes_seen: u64,
 }
@@ -125,7 +126,7 @@ impl Books {
         self.roles.node(self.clients[client].role).role.as_ref()
     }
 
-    /// Whether the client takes offers.
+    /// Whether the client accepts offers.
     pub(crate) fn takes_offers(&self, client: &Client) -> bool {
         let framework = &self.frameworks[client.framework];
         framework.known
@@ -136,9 +137,9 @@ impl Books {
     }
 }
 
-/// Frameworks and clients come and go.
+/// Adding and removing frameworks and clients.
 impl Books {
-    /// The framework with this id; unknown until it subscribes.
+    /// Finds or creates the framework with this id. A new one is marked as not subscribed.
     pub(crate) fn ensure_framework(&mut self, id: &FrameworkId) -> Slot {
         if let Some(slot) = self.framework(id) {
             return slot;
@@ -160,7 +161,7 @@ impl Books {
         slot
     }
 
-    /// The client of a framework in a role; it wants nothing until it subscribes.
+    /// Finds or creates the client of a framework in a role. A new one has no subscription.
     pub(crate) fn ensure_client(&mut self, framework: Slot, role: &Role) -> Slot {
         if let Some(slot) = self.client(framework, role) {
             return slot;
@@ -183,7 +184,8 @@ impl Books {
         slot
     }
 
-    /// Forgets a client that wants and holds nothing, and its framework when it was the last.
+    /// Removes a client that has no subscription and no allocations, and its framework if that is
+    /// unused too.
     pub(crate) fn tidy(&mut self, client: Slot) {
         let Client {
             framework,
@@ -214,14 +216,14 @@ impl Books {
     }
 }
 
-/// Places in the order.
+/// Maintaining the client order.
 impl Books {
-    /// Whether places are worth nothing until the next [`Self::sort`].
+    /// Whether the order is invalid until the next [`Self::sort`].
     pub(crate) const fn is_stale(&self) -> bool {
         self.stale || self.crowded || self.roles.crowded
     }
 
-    /// How well a client is served, from the sums as they are.
+    /// A client's current share and grant count.
     pub(crate) fn standing(&self, client: &Client) -> Standing {
         let wants = client.wants.as_ref();
         Standing {
@@ -230,7 +232,7 @@ impl Books {
         }
     }
 
-    /// The place of a client among those of its role.
+    /// The sort key of a client within its role.
     fn key(&self, slot: Slot) -> Key {
         let client = &self.clients[slot];
         Key {
@@ -240,7 +242,7 @@ impl Books {
         }
     }
 
-    /// Puts a client, and the roles above it, where they belong now.
+    /// Updates the position of a client and of the roles above it.
     pub(crate) fn place(&mut self, slot: Slot) {
         let takes = self.takes_offers(&self.clients[slot]);
         let role = self.clients[slot].role;
@@ -272,7 +274,8 @@ impl Books {
         self.place_role(role);
     }
 
-    /// The place of a client; among no others it is as good where it was.
+    /// The client's sort key. A role's only client keeps its old key, since there is nothing to
+    /// compare it with.
     fn key_unless_lone(&self, slot: Slot) -> Key {
         let client = &self.clients[slot];
         match &client.place {
@@ -285,7 +288,7 @@ impl Books {
         }
     }
 
-    /// Before it gets company an only client is put where it belongs.
+    /// Updates the key of a role's only client before a second one is added.
     fn refresh_lone(&mut self, role: Slot) {
         if let Some(lone) = self.roles.lone_client(role) {
             let new = self.key(lone);
@@ -295,14 +298,14 @@ impl Books {
         }
     }
 
-    /// Puts a role, and those above it, where they belong now.
+    /// Updates the position of a role and its ancestors.
     pub(crate) fn place_role(&mut self, role: Slot) {
         if !self.is_stale() {
             self.roles.place_up(role, &self.totals);
         }
     }
 
-    /// Orders everything anew, when the totals or ranks changed.
+    /// Rebuilds the whole order if the totals or ranks changed.
     pub(crate) fn sort(&mut self) {
         if !self.is_stale() {
             return;
@@ -327,14 +330,15 @@ impl Books {
     }
 }
 
-/// What is held.
+/// Allocation accounting.
 impl Books {
-    /// The client holds `what` of the agent from here on; it is free there, or shared.
+    /// Allocates `what` on the agent to the client. It must be free or shared.
     pub(crate) fn hold(&mut self, agent: Slot, client: Slot, what: &Bundle) {
         self.move_held(agent, client, what, true);
     }
 
-    /// The client holds `what` of the agent no longer. Returns what it really held of it.
+    /// Releases `what` from the client's allocation on the agent. Returns the part that it actually
+    /// held.
     pub(crate) fn release(&mut self, agent: Slot, client: Slot, what: &Bundle) -> Bundle {
         let Some(held) = self.agents[agent].held_by(client).cloned() else {
             return self.bundles.empty();
@@ -385,7 +389,7 @@ impl Books {
         }
     }
 
-    /// Shares and consumption follow what is held.
+    /// Updates shares and quota consumption after an allocation changed.
     fn charge(
         &mut self,
         agent: Slot,
@@ -420,7 +424,7 @@ impl Books {
         self.roles.hold(role, scalars, more);
     }
 
-    /// The totals of the cluster, and what is reserved, with an agent or without it.
+    /// Adds an agent's total to the cluster totals and the role reservations, or subtracts it.
     pub(crate) fn count_total(&mut self, total: &Bundle, more: bool) {
         let change = if more { Sums::add } else { Sums::subtract };
         change(self.totals.sums_mut(), total.scalars());
@@ -445,25 +449,25 @@ impl Books {
         }
     }
 
-    /// The agent's unreserved free amounts become available, or no longer are.
+    /// Adds the agent's unreserved free amounts to the available amounts, or subtracts them.
     pub(crate) fn count_available(&mut self, agent: Slot, more: bool) {
         let change = if more { Sums::add } else { Sums::subtract };
         change(&mut self.available, self.agents[agent].free.unreserved());
     }
 
-    /// What guarantees leave of a kind.
+    /// The available amount of a kind beyond what unsatisfied guarantees need.
     pub(crate) fn spare(&self, kind: Kind) -> u128 {
         let required = self.roles.required().get(kind);
         self.available.get(kind).saturating_sub(required)
     }
 
-    /// What a client that subscribes begins with.
+    /// The initial state of a new subscription.
     pub(crate) fn new_state(&self) -> Box<ClientState> {
         Box::new(ClientState::new(Arc::clone(&self.least)))
     }
 }
 
-/// The part that is given to one client alone.
+/// The non-shared part of a bundle.
 pub(crate) fn without_shared(bundles: &mut Bundles, what: &Bundle) -> Bundle {
     if what.shared {
         let alone: Resources = what.resources.filter(|_, lot| !lot.is_shared());

@@ -1,7 +1,7 @@
-//! Bundles of resources, each kept once with what the rules ask of it.
+//! Interned resource bundles, with the derived data that the eligibility rules need.
 //!
-//! Clusters are made of equal machines and equal tasks. Each different bundle is kept once, so
-//! that an agent costs pointers, and what is derived from a bundle is derived once.
+//! Clusters consist mostly of identical machines and tasks. Each distinct bundle is stored once, so
+//! an agent costs only pointers and derived data is computed once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,19 +10,19 @@ use allotment_types::{Lot, Name, Resources, Value};
 
 use super::sums::{Kinds, Scalars};
 
-/// Sweeping earlier would cost more than the few bundles are worth.
+/// The minimum table size for a sweep. Sweeping fewer bundles costs more than it saves.
 const SWEEP_AT_LEAST: usize = 1024;
 
-/// A bundle that is kept once.
+/// An interned bundle.
 pub(crate) type Bundle = Arc<BundleInfo>;
 
-/// A bundle and what the rules ask of it.
+/// A bundle with its precomputed properties.
 #[derive(Debug, Default)]
 pub(crate) struct BundleInfo {
     pub(crate) resources: Resources,
-    /// All scalars, shared lots left out.
+    /// All scalars, excluding shared lots.
     scalars: Box<Scalars>,
-    /// Those that are unreserved and not revocable; `None`: all of them.
+    /// The unreserved, non-revocable scalars; `None` if that is all of them.
     unreserved: Option<Box<Scalars>>,
     /// Every lot is plain.
     pub(crate) plain: bool,
@@ -30,16 +30,15 @@ pub(crate) struct BundleInfo {
     pub(crate) shared: bool,
     /// Some lot is revocable.
     pub(crate) revocable: bool,
-    /// Some unreserved amount can only be given whole.
+    /// Some unreserved amount is indivisible.
     pub(crate) unchoppable: bool,
     /// There are GPUs.
     pub(crate) gpus: bool,
-    /// Lots, and the runs of numbers that ranges are made of.
+    /// The number of scalar lots, ranges and set items.
     pieces: u64,
 }
 
-/// So many pieces of a bundle are looked at in the time of one look at a usual agent, which has
-/// about four.
+/// The number of pieces that cost as much as one evaluation. A typical agent has about four.
 const PIECES_PER_LOOK: u64 = 16;
 
 impl BundleInfo {
@@ -78,12 +77,12 @@ impl BundleInfo {
         info
     }
 
-    /// All scalars, shared lots left out.
+    /// All scalars, excluding shared lots.
     pub(crate) fn scalars(&self) -> &Scalars {
         &self.scalars
     }
 
-    /// The scalars that are neither reserved nor revocable nor shared: what quotas are about.
+    /// The scalars that count against quotas: those neither reserved, revocable nor shared.
     pub(crate) fn unreserved(&self) -> &Scalars {
         self.unreserved.as_ref().unwrap_or(&self.scalars)
     }
@@ -92,7 +91,7 @@ impl BundleInfo {
         self.resources.is_empty()
     }
 
-    /// What a look at it costs beyond one: shredded bundles count by their pieces.
+    /// The extra cost of evaluating this bundle, which grows with its fragmentation.
     pub(crate) const fn extra_evaluations(&self) -> u64 {
         self.pieces / PIECES_PER_LOOK
     }
@@ -108,12 +107,12 @@ pub(crate) fn is_unreserved(lot: &Lot) -> bool {
     lot.is_plain() || (lot.reservations().is_empty() && !lot.is_revocable() && !lot.is_shared())
 }
 
-/// All bundles that somebody refers to.
+/// The intern table of all bundles in use.
 #[derive(Debug)]
 pub(crate) struct Bundles {
     pub(crate) kinds: Kinds,
     known: BTreeMap<Resources, Bundle>,
-    /// The last ones asked for: what comes next is mostly one of them.
+    /// The most recently requested bundles. The next request is usually one of them.
     recent: [Bundle; 4],
     turn: usize,
     sweep_at: usize,
@@ -140,7 +139,7 @@ impl Bundles {
         Arc::clone(&self.empty)
     }
 
-    /// The one bundle with these resources.
+    /// Returns the interned bundle for these resources.
     pub(crate) fn keep(&mut self, resources: &Resources) -> Bundle {
         if resources.is_empty() {
             return self.empty();
@@ -185,7 +184,7 @@ impl Bundles {
         self.keep(&left.resources.plus(&right.resources))
     }
 
-    /// What is left of a bundle.
+    /// The difference of two bundles.
     pub(crate) fn minus(&mut self, left: &Bundle, right: &Bundle) -> Bundle {
         if right.is_empty() {
             return Arc::clone(left);
@@ -196,7 +195,7 @@ impl Bundles {
         self.keep(&left.resources.minus(&right.resources))
     }
 
-    /// What is in both, lot by lot.
+    /// The intersection of two bundles, lot by lot.
     pub(crate) fn common(&mut self, left: &Bundle, right: &Bundle) -> Bundle {
         if Arc::ptr_eq(left, right) || right.contains(&left.resources) {
             return Arc::clone(left);

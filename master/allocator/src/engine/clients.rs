@@ -1,4 +1,4 @@
-//! Clients: frameworks in their roles, and what they want there.
+//! Clients and their subscriptions. A client is a framework in one of its roles.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -22,13 +22,14 @@ use crate::{Capabilities, Constraints, Demand, MinAllocatable};
 #[derive(Debug)]
 pub(crate) struct Framework {
     pub(crate) id: FrameworkId,
-    /// Of its id.
+    /// The sort rank of its id.
     pub(crate) rank: Rank,
-    /// It subscribed; others are known only from what agents say they run.
+    /// Whether it has subscribed. Otherwise it is known only from the tasks that agents report.
     pub(crate) known: bool,
     pub(crate) active: bool,
     pub(crate) capabilities: Capabilities,
-    /// By role; one that was left stays until what is held in it is free.
+    /// Its clients by role. A client of an unsubscribed role remains until its allocations are
+    /// freed.
     pub(crate) clients: BTreeMap<Role, Slot>,
 }
 
@@ -37,43 +38,45 @@ pub(crate) struct Framework {
 pub(crate) struct Client {
     pub(crate) framework: Slot,
     pub(crate) role: Slot,
-    /// What it holds, as shares count it.
+    /// Its allocated amounts, as counted in shares.
     pub(crate) held: Sums,
-    /// What is kept for it until it fits, on all agents.
+    /// The total size of its accumulations on all agents.
     pub(crate) promised: Sums,
-    /// On how many agents it holds something.
+    /// The number of agents on which it has allocations.
     pub(crate) holds: u32,
-    /// Its place among the role's clients, when it takes offers.
+    /// Its sort key among the role's clients, while it accepts offers.
     pub(crate) place: Option<Key>,
-    /// Its appetite, as the role counted it when it began to take offers.
+    /// The minimum request that is currently counted for it in the role tree.
     pub(crate) listed: Option<Appetite>,
     pub(crate) filters: ClientFilters,
-    /// What it wants; ends when it leaves the role.
+    /// Its subscription; `None` once it leaves the role.
     pub(crate) wants: Option<Box<ClientState>>,
 }
 
-/// What a subscribed client wants, and how it behaves.
+/// The offer settings and observed behaviour of a subscribed client.
 #[derive(Debug)]
 pub(crate) struct ClientState {
     pub(crate) suppressed: bool,
-    /// The least it takes, as it said or as configured.
+    /// Its minimum offer size, as it specified or as configured.
     pub(crate) least: Appetite,
     pub(crate) constraints: Option<Constrained>,
     pub(crate) demand: Option<Asked>,
-    /// The tasks that it says it would start, by size.
+    /// The pending tasks that it reported, by size.
     pub(crate) pending: Option<Vec<(Size, u32)>>,
-    /// What it tells without saying anything.
+    /// The task sizes inferred from its behaviour.
     pub(crate) learned: Learned,
-    /// Grants to it.
+    /// The number of grants it has received.
     pub(crate) count: u64,
-    /// The number of the grant that it got last, over all clients.
+    /// The global sequence number of its latest grant.
     pub(crate) served: u64,
-    /// Fruitless returns in a row, and in which round the last one was counted.
+    /// The number of consecutive unused offers. The next field is the round in which the last one
+    /// was counted.
     pub(crate) row: u32,
     pub(crate) row_round: Option<u64>,
-    /// What it returned in the row, the latest last, and until when it steps aside from that.
+    /// The bundles declined in this streak, oldest first, each with the time until which the client
+    /// is deprioritized for it.
     pub(crate) returned: Vec<(Bundle, Timestamp)>,
-    /// The agents where an accumulation is kept for it, the latest last.
+    /// The agents that have an accumulation for it, oldest first.
     pub(crate) kept: Vec<Slot>,
     /// No new accumulation before this.
     pub(crate) cooling_until: Option<Timestamp>,
@@ -98,7 +101,7 @@ impl ClientState {
         }
     }
 
-    /// What it takes at the least.
+    /// Its effective minimum request: one bundle of its demand, or else its minimum offer size.
     pub(crate) fn appetite(&self) -> &Appetite {
         self.demand
             .as_ref()
@@ -110,12 +113,12 @@ impl ClientState {
 #[derive(Debug)]
 pub(crate) struct Asked {
     pub(crate) demand: Demand,
-    /// Of one bundle.
+    /// The size of one bundle.
     pub(crate) size: Size,
     /// Bundles not yet granted.
     pub(crate) left: u32,
     appetite: Appetite,
-    /// When it was stated, as a count of demands.
+    /// The demand's sequence number, which gives its age.
     pub(crate) number: u64,
 }
 
@@ -133,7 +136,7 @@ impl Asked {
     }
 }
 
-/// Numbers the amounts of a list of smallest bundles.
+/// Converts a minimum offer size from resource names to kind numbers.
 pub(crate) fn least(min: &MinAllocatable, kinds: &mut Kinds) -> Appetite {
     let mut least: Vec<Vec<_>> = min
         .iter()
@@ -147,7 +150,7 @@ pub(crate) fn least(min: &MinAllocatable, kinds: &mut Kinds) -> Appetite {
     Arc::new(least)
 }
 
-/// Constraints, and what is known of agents by them: attributes never change while an agent is
+/// Offer constraints with a cached result per agent. Attributes never change while an agent is
 /// registered.
 #[derive(Debug)]
 pub(crate) struct Constrained {
@@ -169,7 +172,7 @@ impl Constrained {
         }
     }
 
-    /// Whether the client wants offers of the agent in this slot.
+    /// Whether the agent in this slot satisfies the constraints.
     pub(crate) fn wants(&self, slot: Slot, agent: &Agent) -> bool {
         let mut known = self.known.borrow_mut();
         let at = slot as usize;
@@ -182,7 +185,7 @@ impl Constrained {
         known.wanted.contains(at)
     }
 
-    /// Another agent is in this slot now.
+    /// Invalidates the cached result for a slot that another agent now uses.
     pub(crate) fn forget(&self, slot: Slot) {
         let mut known = self.known.borrow_mut();
         if known.checked.contains(slot as usize) {

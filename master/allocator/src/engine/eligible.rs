@@ -1,6 +1,7 @@
-//! What of an agent a client may be granted: the rules of `docs/design/allocation.md`, "Bundles".
+//! The eligibility rules, which determine the resources of an agent that a client may be granted.
+//! See "Bundles" in `docs/design/allocation.md`.
 //!
-//! The same code decides and explains: a refusal says which rule it was.
+//! The same code decides and explains: each rejection names the rule that caused it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -16,55 +17,55 @@ use super::slab::Slot;
 use super::sums::{Kind, Scalars, amount, fixed};
 use crate::{Amounts, Capabilities};
 
-/// Which part of a round.
+/// The phase of a round in which a client is evaluated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Phase {
     Guarantees,
     FairShare,
 }
 
-/// What a client may be granted.
+/// The resources that a client may be granted.
 #[derive(Debug)]
 pub(crate) enum Offer {
-    /// Everything that is free, shared lots aside.
+    /// All free resources, apart from shared lots.
     Whole,
-    /// This, and how many bundles of a demand it is.
+    /// A part of the free resources, and the number of demand bundles in it.
     Part(Resources, u32),
 }
 
-/// The rule that left nothing.
+/// The rule that rejected a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum No {
     Constraints,
     Gpus,
     Region,
-    /// Everything free is of lots that the client may not have.
+    /// All free resources are in lots that the client may not use.
     Lots,
-    /// Limits of its role or one above it.
+    /// A limit of its role or an ancestor is reached.
     Limit,
-    /// Guarantees of others.
+    /// The resources are needed for other roles' guarantees.
     Headroom,
-    /// An accumulation is kept for somebody else.
+    /// The resources are being accumulated for another client.
     Accumulation,
-    /// One is kept for it, and what it waits for is not there yet.
+    /// The client's own accumulation is not complete yet.
     Accumulating,
-    /// Not even one bundle of its demand.
+    /// No bundle of its demand fits.
     Demand,
-    /// Less than the smallest bundle that it takes.
+    /// The resources are below its minimum offer size.
     TooSmall,
     Filtered(Timestamp),
-    /// Phase 1: nothing of it is guaranteed.
+    /// In the guarantee phase, none of the resources count towards an unsatisfied guarantee.
     NotGuaranteed,
 }
 
-/// What made a difference on the way.
+/// The quota rules that reduced an offer during one evaluation.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Cut {
     pub(crate) by_limit: bool,
     pub(crate) by_headroom: bool,
 }
 
-/// A client on an agent.
+/// One client being evaluated on one agent.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Case<'a> {
     pub(crate) now: Timestamp,
@@ -79,7 +80,7 @@ pub(crate) struct Case<'a> {
 }
 
 impl Books {
-    /// A subscribed client on an agent.
+    /// Builds the candidate for a client on an agent. `None` if the client has no subscription.
     pub(crate) fn case(
         &self,
         now: Timestamp,
@@ -101,7 +102,8 @@ impl Books {
         })
     }
 
-    /// What the client may be granted of the agent, or why nothing.
+    /// Applies the rules and returns what the client may be granted on the agent, or the rule that
+    /// rejected it.
     pub(crate) fn judge(&self, case: &Case<'_>, cut: &mut Cut) -> Result<Offer, No> {
         self.is_for(case)?;
         let free = &case.agent.free;
@@ -135,7 +137,7 @@ impl Books {
                 No::Headroom
             };
         }
-        // What is promised goes before what is kept.
+        // Guarantees take precedence over accumulations.
         if case.phase == Phase::FairShare {
             if let Some(size) = self.size_kept_for(case.agent_slot, case.client_slot) {
                 if !holds_bundle(&rest, &size.amounts) {
@@ -174,7 +176,7 @@ impl Books {
         Ok(Offer::Part(rest, bundles))
     }
 
-    /// Whether the client would only decline this, for all that is known.
+    /// Whether the client's known task sizes suggest that it would decline these resources.
     fn needs_more(&self, case: &Case<'_>, resources: &Resources) -> bool {
         if let Some(pending) = &case.wants.pending {
             let mut sizes = pending.iter().map(|(size, _)| size);
@@ -184,7 +186,7 @@ impl Books {
         size.is_some_and(|size| !holds_bundle(resources, &size.amounts))
     }
 
-    /// Rule 1: the agent is for the client at all.
+    /// Rule 1: the agent passes the client's constraints and the GPU and region checks.
     pub(crate) fn is_for(&self, case: &Case<'_>) -> Result<(), No> {
         let common = &self.settings.common;
         if let Some(constraints) = &case.wants.constraints
@@ -204,7 +206,7 @@ impl Books {
         Ok(())
     }
 
-    /// Rules 6 and 7: enough, and not declined.
+    /// Rules 6 and 7: the offer meets the minimum size and is not filtered.
     fn settle(&self, case: &Case<'_>, what: &Resources, scalars: &Scalars) -> Result<(), No> {
         if !is_enough(&case.wants.least, scalars) {
             return Err(No::TooSmall);
@@ -219,7 +221,8 @@ impl Books {
         }
     }
 
-    /// Rule 3: how much of each unreserved amount is permitted, where that is less than there is.
+    /// Rule 3: the amount that quotas permit of each unreserved kind, where that is less than is
+    /// free.
     fn allowed(
         &self,
         case: &Case<'_>,
@@ -243,7 +246,7 @@ impl Books {
         (!allowed.is_empty()).then_some(allowed)
     }
 
-    /// What headroom permits of a kind.
+    /// The amount of a kind that may be granted without using the headroom for guarantees.
     fn headroom(&self, case: &Case<'_>, kind: Kind) -> u128 {
         if self.roles.n_guaranteed == 0 {
             return u128::MAX;
@@ -255,8 +258,10 @@ impl Books {
         }
     }
 
-    /// What is unreserved of `open`, a part of what is free on the agent. Unreserved lots are
-    /// open to everybody, so it is all of it unless something unreserved is revocable or shared.
+    /// The unreserved amounts of `open`, a part of the agent's free resources.
+    ///
+    /// Every client may use unreserved lots, so these equal the agent's unreserved free amounts
+    /// unless some unreserved lot is revocable or shared.
     fn unreserved_of(&self, case: &Case<'_>, open: &Resources) -> Vec<(Kind, u128)> {
         if open.is_same(&case.agent.free.resources) {
             return case.agent.free.unreserved().to_vec();
@@ -282,20 +287,21 @@ impl Books {
         sums.into_iter().collect()
     }
 
-    /// Whether phase 1 may grant this: it holds something of what is promised.
+    /// Whether the guarantee phase may grant these resources: some must count towards an
+    /// unsatisfied guarantee.
     fn is_guaranteed(&self, case: &Case<'_>, what: &Resources) -> bool {
         self.sum_where(what, is_unreserved)
             .iter()
             .any(|(kind, held)| *held > 0 && self.roles.promised(case.client.role, *kind) > 0)
     }
 
-    /// Of a part of the agent's resources what rules 1 and 2 leave of amounts that an accumulation
-    /// can be made of.
+    /// The part of the given resources that the client may use (rules 1 and 2) and that can be
+    /// accumulated.
     pub(crate) fn kept_for_accumulation(&self, case: &Case<'_>, of: &Resources) -> Resources {
         of.filter(|_, lot| is_open(lot, case) && lot.disk().is_none() && !lot.is_revocable())
     }
 
-    /// The same with the unreserved part cut to what limits leave.
+    /// The given resources with the unreserved part reduced to what the role's limits allow.
     pub(crate) fn within_limits(&self, case: &Case<'_>, of: &Resources) -> Resources {
         let cut: Vec<(Kind, u128)> = self
             .sum_where(of, is_unreserved)
@@ -321,7 +327,7 @@ pub(crate) fn is_open(lot: &Lot, case: &Case<'_>) -> bool {
             && (!lot.is_shared() || case.capabilities.shared)
 }
 
-/// Rule 6: whether there is as much as any of the smallest bundles.
+/// Rule 6: whether the amounts satisfy at least one alternative of the minimum request.
 pub(crate) fn is_enough(least: &Appetite, scalars: &Scalars) -> bool {
     least.is_empty()
         || least.iter().any(|amounts| {
@@ -331,7 +337,7 @@ pub(crate) fn is_enough(least: &Appetite, scalars: &Scalars) -> bool {
         })
 }
 
-/// Rule 4: without unreserved amounts and unreserved non-scalars.
+/// Rule 4: removes unreserved amounts and unreserved non-scalars.
 fn unreserved_left_out(resources: &Resources) -> Resources {
     let mut left = Resources::EMPTY;
     for (name, lot, value) in resources.iter() {
@@ -343,8 +349,8 @@ fn unreserved_left_out(resources: &Resources) -> Resources {
     left
 }
 
-/// Cuts unreserved amounts, name by name: lots in their order are filled until the cut is
-/// reached; one that can only be given whole is given whole or left.
+/// Reduces unreserved amounts to `allowed`, name by name. Lots are taken in order until the
+/// allowance is used up; an indivisible lot is taken whole or skipped.
 fn chop(
     resources: &Resources,
     allowed: &[(Kind, u128)],
@@ -378,7 +384,8 @@ fn chop(
     chopped
 }
 
-/// Rule 5: as many bundles of the demand as there are, and how many; `None`: not even one.
+/// Rule 5: takes as many bundles of the demand as fit, and returns them with their number. `None`
+/// if none fits.
 fn fill(resources: &Resources, asked: &Asked) -> Option<(Resources, u32)> {
     let bundle = &asked.demand.bundle;
     let n = bundle
@@ -402,19 +409,19 @@ fn fill(resources: &Resources, asked: &Asked) -> Option<(Resources, u32)> {
     Some((filled, n))
 }
 
-/// Whether one bundle is there.
+/// Whether the resources contain one bundle.
 pub(crate) fn holds_bundle(resources: &Resources, bundle: &Amounts) -> bool {
     bundle
         .iter()
         .all(|(name, amount)| bundles_in(resources, name, *amount) > 0)
 }
 
-/// How many times `amount` of a name is there, in lots that can be cut.
+/// How many times `amount` of a resource fits into the divisible lots.
 fn bundles_in(resources: &Resources, name: &Name, amount: Fixed) -> u128 {
     measure(resources, name) / u128::from(amount.thousandths()).max(1)
 }
 
-/// How much of a name is there, in lots that can be cut: thousandths, and a thousand per port.
+/// The amount of a resource in divisible lots, in thousandths. Each port counts as 1000.
 pub(crate) fn measure(resources: &Resources, name: &Name) -> u128 {
     lots_in_turn(resources, name)
         .iter()
@@ -439,7 +446,8 @@ fn lots_in_turn<'a>(resources: &'a Resources, name: &Name) -> Vec<(&'a Lot, &'a 
     lots
 }
 
-/// Takes `wanted` thousandths of a value, whole ports, and says how much that is.
+/// Takes up to `wanted` thousandths of a value, rounded up to whole ports. Returns the part taken
+/// and its amount.
 fn take(value: &Value, wanted: u128) -> (Value, u128) {
     match value {
         Value::Scalar(there) => {
@@ -455,7 +463,7 @@ fn take(value: &Value, wanted: u128) -> (Value, u128) {
     }
 }
 
-/// The lowest `n` numbers, or all, and how many they are.
+/// The lowest `n` numbers of the ranges (or all, if there are fewer), and their count.
 fn lowest(ranges: &Ranges, n: u128) -> (Ranges, u128) {
     let mut left = n;
     let mut taken = Vec::new();

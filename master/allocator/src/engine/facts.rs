@@ -1,4 +1,4 @@
-//! Facts about frameworks, as they arrive.
+//! Handlers for framework inputs: subscriptions, demands, recovered resources, weights and quotas.
 
 use std::collections::BTreeSet;
 
@@ -79,7 +79,7 @@ impl Books {
             self.release_everything(client);
         }
         self.forget_asked(id);
-        // The last client takes an unknown framework with it.
+        // Removing the last client also removes a framework that is not subscribed.
         self.frameworks[slot].known = false;
         let clients = self.clients_of(slot);
         if clients.is_empty() {
@@ -90,8 +90,8 @@ impl Books {
         }
     }
 
-    /// Frees what a client holds. A scan, because it is rare: an index of holders would cost
-    /// every grant instead.
+    /// Frees all of a client's allocations. This scans all agents because it is rare; an index of
+    /// holders would slow down every grant.
     fn release_everything(&mut self, client: Slot) {
         if self.clients[client].holds == 0 {
             return;
@@ -107,7 +107,7 @@ impl Books {
         self.place(client);
     }
 
-    /// More than before is free on the agent.
+    /// Records that more resources are free on the agent.
     pub(crate) fn more_is_free(&mut self, agent: Slot) {
         if self.agents[agent].is_open() {
             self.news.agent(agent);
@@ -122,7 +122,7 @@ impl Books {
             .collect()
     }
 
-    /// The framework is not subscribed to this role any more.
+    /// Unsubscribes the client from its role.
     fn leave(&mut self, client: Slot) {
         self.forget_filters(client);
         self.end_row(client);
@@ -131,7 +131,7 @@ impl Books {
         self.wants_less(client);
     }
 
-    /// The clients in these roles, or in all that it subscribed to.
+    /// The framework's subscribed clients in these roles, or in all roles if the set is empty.
     fn named(&self, framework: &FrameworkId, roles: &BTreeSet<Role>) -> Vec<Slot> {
         let Some(slot) = self.framework(framework) else {
             return Vec::new();
@@ -148,7 +148,8 @@ impl Books {
         for client in self.named(framework, roles) {
             if let Some(wants) = &mut self.clients[client].wants {
                 wants.suppressed = true;
-                // Whoever says when it wants nothing is believed when it wants something.
+                // A framework that suppresses offers when idle is trusted when it wants them, so
+                // reset its backoff.
                 wants.cooling_until = None;
                 wants.learned.vain = 0;
             }
@@ -211,7 +212,7 @@ impl Books {
         self.list_waiting(client);
     }
 
-    /// What was kept for what the client said ends when it says nothing any more.
+    /// Ends the client's accumulations if it has neither a demand nor pending tasks any more.
     fn end_unless_said(&mut self, client: Slot) {
         let wants = self.clients[client].wants.as_ref();
         if wants.is_some_and(|wants| wants.demand.is_none() && wants.pending.is_none()) {
@@ -219,7 +220,7 @@ impl Books {
         }
     }
 
-    /// The client may take what it did not take before.
+    /// Handles a change after which the client may accept resources that it did not before.
     fn wants_anew(&mut self, client: Slot) {
         self.wants_less(client);
         if self.clients[client].place.is_some() {
@@ -227,7 +228,7 @@ impl Books {
         }
     }
 
-    /// The client may have stopped to take offers.
+    /// Handles a change after which the client may no longer accept offers.
     pub(crate) fn wants_less(&mut self, client: Slot) {
         self.place(client);
         if self.clients[client].place.is_none() {
@@ -239,7 +240,7 @@ impl Books {
     }
 }
 
-/// Patience and filters.
+/// Recovered resources, filters and deprioritization.
 impl Books {
     pub(crate) fn recover(
         &mut self,
@@ -260,7 +261,7 @@ impl Books {
         let kept = self.agents[agent].granted_kept.as_ref();
         let kept = kept.filter(|(whose, _)| *whose == client);
         let used = matches!(recovery, Recovery::Declined { used_some, .. } if used_some);
-        // A fragment that was offered before says nothing of what was kept.
+        // Declining a fragment that was offered earlier reveals nothing about the accumulation.
         let was_kept = recovery != Recovery::Ended
             && kept.is_some_and(|(_, size)| used || holds(back.scalars(), &size.scalars));
         if was_kept {
@@ -319,7 +320,8 @@ impl Books {
             .sweep(|agent| Some(&agents.get(agent)?.filters));
     }
 
-    /// Ends what time has ended; of filters no more than half of the budget allows.
+    /// Expires filters, deprioritizations, accumulations and inverse offer delays. Filters may use
+    /// at most half of the budget.
     pub(crate) fn end_by_time(&mut self, now: Timestamp, budget: &mut Budget) {
         let due = self.expiries.due(now, budget.half());
         budget.spend(due.len() as u64);
@@ -361,7 +363,7 @@ impl Books {
     pub(crate) fn set_quota(&mut self, role: &Role, quota: Quota) {
         let slot = self.roles.ensure(role);
         self.roles.set_quota(slot, quota, &mut self.bundles.kinds);
-        // Whoever was held back, by whatever, may not be any more.
+        // Any client that was held back may now be eligible.
         self.news.everything = true;
         self.place_role(slot);
         self.roles.tidy(slot);

@@ -1,8 +1,9 @@
-//! Filters: what a client declined on an agent is kept from it for a while.
+//! Offer filters: resources that a client declined on an agent are not offered to it again for a
+//! while.
 //!
-//! Each agent keeps the filters on it, sorted by client: sixteen bytes each. When there are many,
-//! a mask says which clients have one that covers everything the agent has free, so that an agent
-//! which everybody declined costs a round a few words.
+//! Each agent stores its filters sorted by client, at sixteen bytes each. With many filters, a bit
+//! mask records the clients whose filter covers all the agent's free resources, so a round checks
+//! an agent that every client declined by reading a few words.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -14,10 +15,10 @@ use fixedbitset::FixedBitSet;
 use super::bundle::Bundle;
 use super::slab::Slot;
 
-/// The most filters per client and agent.
+/// The maximum number of filters per client and agent.
 const PER_CLIENT_MAX: usize = 16;
 
-/// Fewer filters than this are looked through as fast as a mask.
+/// Below this many filters, a scan is as fast as a mask.
 const MASK_AT: usize = 16;
 
 /// The filters on one agent.
@@ -25,7 +26,7 @@ const MASK_AT: usize = 16;
 pub(crate) struct AgentFilters {
     /// By client, and then by age, the oldest first.
     entries: Vec<Entry>,
-    /// What was declined, with the number of filters.
+    /// The distinct declined bundles, each with its number of filters.
     refused: Vec<(Bundle, u32)>,
     mask: Option<Box<Mask>>,
 }
@@ -38,7 +39,7 @@ struct Entry {
     refused: u32,
 }
 
-/// Which clients have a filter that contains `what`.
+/// The clients that have a filter covering `what`.
 #[derive(Debug)]
 struct Mask {
     what: Bundle,
@@ -71,7 +72,7 @@ impl AgentFilters {
         self.of(client).iter().any(|entry| entry.until == until)
     }
 
-    /// Until when a filter of the client contains `what`, at `now`; the one that ends last.
+    /// The latest expiry among the client's filters that cover `what` at `now`.
     pub(crate) fn blocked_until(
         &self,
         now: Timestamp,
@@ -85,7 +86,7 @@ impl AgentFilters {
             .max()
     }
 
-    /// Whether the mask says that the client declined everything that is free.
+    /// Whether, according to the mask, the client declined all free resources.
     pub(crate) fn masks(&self, client: Slot) -> bool {
         let mask = self.mask.as_ref();
         mask.is_some_and(|mask| mask.clients.contains(client as usize))
@@ -106,8 +107,8 @@ impl AgentFilters {
         clients.difference(but).all(masked)
     }
 
-    /// Makes the mask speak of `what`; `n_clients` bounds the slots. Filters that ended by time
-    /// were taken away before.
+    /// Builds the mask for `what`. `n_clients` bounds the client slots. Expired filters must
+    /// already have been removed.
     pub(crate) fn prepare(&mut self, what: &Bundle, n_clients: usize) {
         // A mask must not cost more than the filters themselves.
         if self.entries.len() < MASK_AT || self.entries.len() * 64 < n_clients {
@@ -134,7 +135,8 @@ impl AgentFilters {
         }));
     }
 
-    /// Adds a filter. Returns how many the client has more by it: none when an old one went.
+    /// Adds a filter. Returns the increase in the client's filter count, which is 0 if an old one
+    /// was evicted.
     fn add(&mut self, client: Slot, refused: &Bundle, until: Timestamp) -> u32 {
         let refused_at = self.intern(refused);
         let mine = self.of(client).len();
@@ -202,12 +204,12 @@ impl AgentFilters {
         }
     }
 
-    /// Takes away what ended by `now` of the client's filters; says how many.
+    /// Removes the client's filters that expired by `now` and returns their number.
     fn expire(&mut self, now: Timestamp, client: Slot) -> u32 {
         self.drop_where(client, |entry| entry.until <= now)
     }
 
-    /// Takes away all filters of the client; says how many.
+    /// Removes all of the client's filters and returns their number.
     fn forget(&mut self, client: Slot) -> u32 {
         self.drop_where(client, |_| true)
     }
@@ -234,7 +236,7 @@ impl AgentFilters {
         n
     }
 
-    /// The clients with filters here, with how many each.
+    /// The client of each filter on this agent; a client appears once per filter.
     fn clients(&self) -> impl Iterator<Item = Slot> + '_ {
         self.entries.iter().map(|e| e.client)
     }
@@ -245,23 +247,23 @@ fn covers(refused: &Bundle, what: &Bundle) -> bool {
     Arc::ptr_eq(refused, what) || refused.contains(&what.resources)
 }
 
-/// On which agents a client has filters.
+/// The agents on which a client has filters.
 #[derive(Debug, Default)]
 pub(crate) struct ClientFilters {
     n: u32,
-    /// Each agent at least once; some where the filters ended since.
+    /// May contain duplicates, and agents whose filters have since expired.
     agents: Vec<Slot>,
-    /// At this length agents that stand there twice are taken out: twice what was left the last
-    /// time, so that a long list of ended filters is not sorted for every new one.
+    /// The length at which duplicates are removed: twice the length after the last pass, so that a
+    /// long list of expired filters is not sorted for every new one.
     tidy_at: usize,
 }
 
-/// When filters end.
+/// The expiry times of all filters.
 #[derive(Debug, Default)]
 pub(crate) struct Expiries {
-    /// Some of filters that are gone since.
+    /// May contain entries for filters that were already removed.
     heap: BinaryHeap<Reverse<Expiry>>,
-    /// How many filters that end there are.
+    /// The number of live filters.
     n: usize,
 }
 
@@ -273,7 +275,7 @@ struct Expiry {
 }
 
 impl Expiries {
-    /// When the next filter ends, at the latest.
+    /// The earliest queued expiry. No filter expires before it.
     pub(crate) fn next(&self) -> Option<Timestamp> {
         self.heap.peek().map(|Reverse(expiry)| expiry.until)
     }
@@ -305,12 +307,12 @@ impl Expiries {
         }));
     }
 
-    /// Whether filters ended by `now` that were not looked at.
+    /// Whether any expiry due by `now` is unprocessed.
     pub(crate) fn any_due(&self, now: Timestamp) -> bool {
         self.next().is_some_and(|until| until <= now)
     }
 
-    /// Agents and clients whose filters may have ended by `now`, each once; at most so many.
+    /// Pops up to `most` expiries due by `now` and returns their distinct (agent, client) pairs.
     pub(crate) fn due(&mut self, now: Timestamp, most: u64) -> Vec<(Slot, Slot)> {
         let mut due = Vec::new();
         while let Some(Reverse(expiry)) = self.heap.peek()
@@ -325,7 +327,8 @@ impl Expiries {
         due
     }
 
-    /// Takes away what ended by `now`; says whether anything did.
+    /// Removes the client's filters on the agent that expired by `now`. Returns whether there were
+    /// any.
     pub(crate) fn expire(
         &mut self,
         now: Timestamp,
@@ -338,7 +341,7 @@ impl Expiries {
         n > 0
     }
 
-    /// Takes away all filters of a client on one agent; says whether there were any.
+    /// Removes all of a client's filters on one agent. Returns whether there were any.
     pub(crate) fn forget(
         &mut self,
         on: &mut AgentFilters,
@@ -350,15 +353,16 @@ impl Expiries {
         n > 0
     }
 
-    /// Takes away all filters on an agent that goes; `each` is told the client of each.
+    /// Removes all filters of an agent that is being removed, and calls `each` with the client of
+    /// each filter.
     pub(crate) fn forget_agent(&mut self, on: &mut AgentFilters, mut each: impl FnMut(Slot)) {
         self.n -= on.len();
         on.clients().for_each(&mut each);
         *on = AgentFilters::default();
     }
 
-    /// Forgets the ends of filters that are gone, when they are next or most of what is kept.
-    /// `on` finds the filters of an agent.
+    /// Drops the expiries of removed filters when they reach the top of the heap or make up most of
+    /// it. `on` looks up an agent's filters.
     pub(crate) fn sweep<'a>(&mut self, on: impl Fn(Slot) -> Option<&'a AgentFilters>) {
         let alive = |e: &Expiry| on(e.agent).is_some_and(|f| f.has_ending(e.client, e.until));
         if self.heap.len() > 1024 && self.heap.len() > 2 * self.n {
@@ -377,12 +381,12 @@ impl ClientFilters {
         self.n == 0
     }
 
-    /// One fewer: its agent is gone.
+    /// Decrements the count for a filter whose agent was removed.
     pub(crate) const fn lose_one(&mut self) {
         self.n -= 1;
     }
 
-    /// The agents with filters of the client, and perhaps some without; they are forgotten.
+    /// Takes the list of agents with filters of this client. It may include some without.
     pub(crate) fn take_agents(&mut self) -> Vec<Slot> {
         let mut agents = std::mem::take(&mut self.agents);
         self.tidy_at = 0;

@@ -1,4 +1,4 @@
-//! Agents that will be away, and whom to ask to leave them.
+//! Agents with scheduled maintenance, and the inverse offers for them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,9 +13,9 @@ use crate::{InverseAllocation, Unavailability};
 #[derive(Debug, Default)]
 pub(crate) struct Maintenance {
     leaving: BTreeSet<Slot>,
-    /// When somebody who answered may be asked again.
+    /// When a framework that answered may be sent another inverse offer.
     ask_again: BTreeSet<(Timestamp, Slot)>,
-    /// Somebody may have to be asked.
+    /// Whether inverse offers may be due.
     pub(crate) news: bool,
 }
 
@@ -86,7 +86,7 @@ impl Books {
         }
     }
 
-    /// Nobody was asked who is gone.
+    /// Removes the inverse offer records of a removed framework.
     pub(crate) fn forget_asked(&mut self, framework: &FrameworkId) {
         for slot in &self.maintenance.leaving {
             if let Some(leaving) = &mut self.agents[*slot].leaving {
@@ -95,7 +95,7 @@ impl Books {
         }
     }
 
-    /// Whom to ask now, by agent and framework.
+    /// Creates the inverse offers that are due, ordered by agent and framework.
     pub(crate) fn ask_to_leave(&mut self, now: Timestamp) -> Vec<InverseAllocation> {
         let mut asked = Vec::new();
         if !std::mem::take(&mut self.maintenance.news) {

@@ -1,8 +1,11 @@
-//! The engine of the shipped modules: books, rules, rounds. A [`Policy`] says who comes first.
+//! The engine of the built-in modules: state, eligibility rules and rounds. A [`Policy`] decides
+//! the order of clients.
 //!
-//! `docs/design/allocation.md` is its contract. Facts change the [`Books`] at once ([`facts`],
-//! [`registry`]); whatever may let somebody be granted something becomes [`News`](news::News); a
-//! [`round`] looks only at news, and asks the rules ([`eligible`]) what a client may be granted.
+//! `docs/design/allocation.md` specifies its behaviour. A *client* is a framework in one of its
+//! roles; it is *active* while it accepts offers. Inputs update the [`Books`] immediately
+//! ([`facts`], [`registry`]). Any change that may enable a new grant is recorded in
+//! [`News`](news::News). A [`round`] examines only those changes and applies the eligibility rules
+//! ([`eligible`]) to find what a client may be granted.
 
 mod accumulation;
 mod agents;
@@ -52,7 +55,7 @@ pub(crate) use roles::{Branch, Flow, ROOT};
 pub(crate) use sizes::SizeInfo;
 pub(crate) use slab::Slot;
 
-/// A module made of the shared books and a policy.
+/// An allocation module built from the shared engine and a policy.
 #[derive(Debug)]
 pub struct Engine<P> {
     books: Books,

@@ -1,30 +1,30 @@
-//! What a round must look at.
+//! The agents and clients that the next round must examine.
 //!
-//! A round that granted nothing on an agent had found that nobody may be granted anything there.
-//! That stays true until there is news: more is free on the agent, a client came to want offers,
-//! a filter ended, or a quota leaves more than before. Everything else only takes away.
+//! If a round grants nothing on an agent, no client was eligible there. That stays true until more
+//! is free on the agent, a client starts accepting offers, a filter expires, or a quota allows more
+//! than before. All other changes only reduce eligibility.
 
 use fixedbitset::FixedBitSet;
 
 use super::slab::Slot;
 
-/// What changed since the last round.
+/// The changes since the last round.
 #[derive(Debug, Default)]
 pub(crate) struct News {
-    /// Everything must be looked at.
+    /// Whether all agents and clients must be examined.
     pub(crate) everything: bool,
-    /// Active agents with something free.
+    /// The active agents that have free resources.
     pub(crate) open: FixedBitSet,
-    /// Agents where anybody may be granted something now.
+    /// The agents on which any client may have become eligible.
     pub(crate) agents: FixedBitSet,
-    /// Clients that may be granted something on any agent now.
+    /// The clients that may have become eligible on any agent.
     clients: FixedBitSet,
     n_clients: usize,
-    /// Agents and clients whose filter there ended.
+    /// The (agent, client) pairs whose filter expired.
     pub(crate) pairs: Vec<(Slot, Slot)>,
-    /// Agents where guarantees of others kept something from somebody.
+    /// The agents on which headroom for guarantees reduced an offer.
     pub(crate) bound: FixedBitSet,
-    /// Agents where less room may lead to another bundle, which no filter contains.
+    /// The agents on which a tighter quota may produce a different bundle that no filter covers.
     pub(crate) tricky: FixedBitSet,
 }
 
@@ -40,7 +40,7 @@ impl News {
         }
     }
 
-    /// Nothing about the agent or client in this slot any more.
+    /// Clears the pending change of a removed client.
     pub(crate) fn forget_client(&mut self, client: Slot) {
         if self.clients.contains(client as usize) {
             self.clients.set(client as usize, false);
@@ -61,7 +61,7 @@ impl News {
         }
     }
 
-    /// The clients with news, each once; there are none afterwards.
+    /// Takes the changed clients, each once.
     pub(crate) fn take_clients(&mut self) -> Vec<Slot> {
         if self.n_clients == 0 {
             return Vec::new();
@@ -72,7 +72,7 @@ impl News {
         clients
     }
 
-    /// The agents with news; there are none afterwards.
+    /// Takes the changed agents.
     pub(crate) fn take_agents(&mut self) -> FixedBitSet {
         if self.agents.is_clear() {
             return FixedBitSet::new();
@@ -82,7 +82,7 @@ impl News {
         agents
     }
 
-    /// Takes one agent; says whether it had news.
+    /// Clears one agent's pending change. Returns whether it had one.
     pub(crate) fn take_agent(&mut self, agent: Slot) -> bool {
         let had = self.agents.contains(agent as usize);
         if had {
@@ -91,29 +91,29 @@ impl News {
         had
     }
 
-    /// Agents that were taken have news again, as far as something is free there.
+    /// Marks previously taken agents as changed again, if they still have free resources.
     pub(crate) fn give_back(&mut self, agents: &FixedBitSet) {
         self.agents.union_with(agents);
         self.agents.intersect_with(&self.open);
     }
 
-    /// Whether a round would look at anything.
+    /// Whether there is anything for a round to examine.
     pub(crate) fn any(&self) -> bool {
         self.everything || !self.agents.is_clear() || self.n_clients > 0 || !self.pairs.is_empty()
     }
 
-    /// Agents that were kept for guarantees are news.
+    /// Marks the agents that were limited by guarantees as changed.
     pub(crate) fn loosen(&mut self) {
         self.agents.union_with(&self.bound);
     }
 
-    /// Agents where less may be more are news.
+    /// Marks the agents whose filters need a recheck as changed.
     pub(crate) fn trick(&mut self) {
         self.agents.union_with(&self.tricky);
     }
 }
 
-/// A slot that was an index.
+/// Converts a bit set index to a slot.
 pub(crate) fn slot(index: usize) -> Slot {
     Slot::try_from(index).unwrap_or(Slot::MAX)
 }

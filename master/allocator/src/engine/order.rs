@@ -9,10 +9,10 @@ use super::ranks::Rank;
 use super::slab::Slot;
 use super::sums::Ratio;
 
-/// The virtual leaf among the roles below a role: it stands for the clients of the role itself.
+/// The name of the virtual leaf, which represents a role's own clients among its child roles.
 pub(crate) const LEAF: &str = ".";
 
-/// The rank of the virtual leaf. Those of roles whose names come behind it have this bit too.
+/// The rank of the virtual leaf. Roles whose names sort after it also have this bit set.
 pub(crate) const LEAF_RANK: Rank = 1 << 63;
 
 /// The name of a role among its siblings.
@@ -21,20 +21,21 @@ pub(crate) fn name(role: &Role) -> &str {
     path.rsplit_once('/').map_or(path, |(_, name)| name)
 }
 
-/// How well somebody is served: the lowest share comes first, then the lowest count.
+/// How much a client or role has received. The lowest share is served first, then the lowest grant
+/// count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Standing {
     pub(crate) share: Ratio,
     pub(crate) count: u64,
 }
 
-/// A place among siblings: ties between those who are served equally fall to the name.
+/// The sort key among siblings. Ties in service level are broken by name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Key {
     pub(crate) standing: Standing,
-    /// Of the name.
+    /// The rank of the name.
     pub(crate) rank: Rank,
-    /// Of the role or the client.
+    /// The slot of the role or client.
     pub(crate) slot: Slot,
 }
 
@@ -44,17 +45,17 @@ impl Key {
     }
 }
 
-/// A child's place, and what can be said of all that is below it.
+/// A child's sort key, with flags that summarize its subtree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Place {
     pub(crate) key: Key,
-    /// Some guarantee at it or below it is unsatisfied.
+    /// Whether a guarantee in the subtree is unsatisfied.
     pub(crate) guaranteed: bool,
-    /// Its limits leave too little for any offer of plain resources.
+    /// Whether its limits leave too little for any offer of plain resources.
     pub(crate) starved: bool,
 }
 
-/// Keys in their order. Most roles have one child or one client: those cost no tree.
+/// A sorted set of keys. Most roles have one child or one client, so small sets use a vector.
 #[derive(Debug)]
 pub(crate) enum Line {
     Few(Vec<Key>),
@@ -94,7 +95,7 @@ impl Line {
                 }
             }
             Self::Many(keys) => {
-                // Whoever is granted something is the first more often than not.
+                // The recipient of a grant is usually the first key.
                 if keys.first() == Some(key) {
                     keys.pop_first();
                 } else {
@@ -107,7 +108,7 @@ impl Line {
         }
     }
 
-    /// Keys in any order, all at once.
+    /// Replaces the contents with these keys, given in any order.
     pub(crate) fn fill(&mut self, keys: Vec<Key>) {
         *self = if keys.len() > FEW {
             Self::Many(keys.into_iter().collect())
@@ -161,20 +162,20 @@ impl<'a> Iterator for Keys<'a> {
     }
 }
 
-/// Which children are walked.
+/// Selects the children that a walk visits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum View {
     All,
-    /// Without those whose limits leave too little of plain resources.
+    /// Skips children whose limits leave too little of the plain resources.
     Fed,
-    /// Only those with an unsatisfied guarantee at them, below or above.
+    /// Only children with an unsatisfied guarantee of their own, or of a descendant or ancestor.
     Guaranteed,
 }
 
-/// The children of a role that have clients which take offers.
+/// The children of a role that have active clients.
 ///
-/// Thousands of roles at their limit, or with their guarantee met, must cost nothing on the way
-/// to the few that matter: those are kept apart.
+/// They are partitioned so that a walk skips, at no cost, the thousands of roles that may be at
+/// their limit or have their guarantee met.
 #[derive(Debug, Default)]
 pub(crate) struct Children {
     fed: Line,
@@ -183,7 +184,7 @@ pub(crate) struct Children {
 }
 
 impl Children {
-    /// Moves a child from one place to another.
+    /// Replaces a child's old position with its new one.
     pub(crate) fn replace(&mut self, old: Option<&Place>, new: Option<&Place>) {
         if let Some(old) = old {
             self.home(old.starved).remove(&old.key);
@@ -199,7 +200,7 @@ impl Children {
         }
     }
 
-    /// Children in any order, all at once.
+    /// Replaces all children, given in any order.
     pub(crate) fn fill(&mut self, places: &[Place]) {
         let keys = |pick: &dyn Fn(&Place) -> bool| -> Vec<Key> {
             let picked = places.iter().filter(|place| pick(place));
@@ -218,7 +219,7 @@ impl Children {
         }
     }
 
-    /// The only child: its place among siblings does not matter until there is another.
+    /// The only child, if there is exactly one. Its key is irrelevant until it has a sibling.
     pub(crate) fn lone(&self) -> Option<&Key> {
         match (self.fed.len(), self.starved.len()) {
             (1, 0) => self.fed.lone(),
@@ -248,7 +249,7 @@ impl Children {
     }
 }
 
-/// Children in order: of one list, or of two that are each in order.
+/// An ordered iterator over children, from one sorted list or two merged ones.
 #[derive(Debug)]
 pub(crate) enum Siblings<'a> {
     Plain(Keys<'a>),

@@ -1,5 +1,5 @@
-//! For whom a piece that comes free is kept, when its task needs more than comes free at once:
-//! "What is kept" in `docs/design/allocation.md`.
+//! Chooses the client for which freed resources are accumulated, when its task needs more than is
+//! freed at one time. See "What is kept" in `docs/design/allocation.md`.
 
 use allotment_types::{Name, Resources, Timestamp, Value};
 
@@ -14,19 +14,19 @@ use super::sizes::{Size, SizeInfo};
 use super::slab::Slot;
 use super::sums::{Kind, Scalars, Sums};
 
-/// So many clients that wait are compared with the one that would be granted something.
+/// The maximum number of waiting clients compared with the client that is about to get a grant.
 const COMPARED_MAX: usize = 64;
 
-/// Of so many it is looked at whether the agent is a good place.
+/// The maximum number of those for which the agent's suitability is checked.
 const LOOKED_AT_MAX: usize = 4;
 
-/// Where accumulations are not likely to fill soon, they may be promised this part of what they
-/// may elsewhere.
+/// Divides the cluster's accumulation budget for accumulations that are unlikely to complete soon.
 const UNLIKELY_PART: u128 = 5;
 
-/// For whom to keep something.
+/// Choosing the beneficiary of an accumulation.
 impl Books {
-    /// For whom the agent is kept instead of granting `client` of it, and until how much is there.
+    /// The client and task size for which the agent should accumulate instead of granting to
+    /// `client`.
     pub(crate) fn owed(
         &self,
         now: Timestamp,
@@ -53,7 +53,8 @@ impl Books {
         found.map(|(other, size)| (other, Size::clone(size)))
     }
 
-    /// Whether any of the offer could be kept for somebody.
+    /// Whether the offer contains unreserved scalars, which could be accumulated for another
+    /// client.
     pub(crate) fn is_of_unreserved(&self, agent: Slot, offer: &Offer) -> bool {
         match offer {
             Offer::Whole => !self.agents[agent].free.unreserved().is_empty(),
@@ -63,7 +64,7 @@ impl Books {
         }
     }
 
-    /// The clients that may be owed something when `client` is about to be granted it.
+    /// The waiting clients that may take precedence over `client`.
     fn compared_with(&self, client: Slot) -> Vec<Slot> {
         let list = &self.accumulations;
         if list.n_waiting() <= COMPARED_MAX {
@@ -71,7 +72,7 @@ impl Books {
         }
         let mut compared = Vec::new();
         self.walk(View::All, &mut |other, _| {
-            // Whoever comes behind it is owed nothing before it.
+            // Clients after it in the order cannot take precedence.
             if other == client || compared.len() == COMPARED_MAX {
                 return Flow::Stop;
             }
@@ -101,8 +102,8 @@ impl Books {
         }
         let free = self.kept_for_accumulation(&case, &case.agent.free.resources);
         let missing = missing_of(&free, size);
-        // Without any it could have it now, and is kept from it by something else. And where none
-        // of it is free there is nothing to keep yet.
+        // If nothing is missing, some other rule blocks the client. If none of a missing resource
+        // is free, there is nothing to accumulate yet.
         if missing.is_empty() || missing.iter().any(|(name, _)| measure(&free, name) == 0) {
             return false;
         }
@@ -111,7 +112,7 @@ impl Books {
             .filters
             .blocked_until(now, client, &state.free.resources);
         if refused.is_some_and(|until| until > now + self.settings.hole_timeout) {
-            // It wants nothing of this agent for longer than anything is kept.
+            // The client's filter on this agent outlasts any accumulation.
             return false;
         }
         let mut part = 1;
@@ -136,7 +137,7 @@ impl Books {
         self.is_within_budget(&size.scalars, part)
     }
 
-    /// What those hold of the agent who have more than the client.
+    /// The unreserved amounts on the agent held by clients with a higher share than this one.
     fn held_by_those_with_more(&self, agent: Slot, client: Slot) -> Sums {
         let mut sums = Sums::default();
         for (holder, held) in &self.agents[agent].held {
@@ -150,7 +151,8 @@ impl Books {
         sums
     }
 
-    /// Whether the cluster may be promised so much more; the first accumulation always may.
+    /// Whether the cluster's accumulation budget allows this size. The first accumulation is always
+    /// allowed.
     fn is_within_budget(&self, size: &Scalars, part: u128) -> bool {
         let promised = &self.roles.node(super::roles::ROOT).promised;
         if promised.is_zero() {
@@ -165,7 +167,7 @@ impl Books {
     }
 }
 
-/// What of each name is not free yet.
+/// The amount of each resource that the task still needs beyond what is free.
 fn missing_of<'a>(free: &Resources, size: &'a SizeInfo) -> Vec<(&'a Name, u128)> {
     let parts = size.amounts.iter().map(|(name, amount)| {
         let wanted = u128::from(amount.thousandths());

@@ -1,8 +1,9 @@
-//! Patience: who declines again and again steps aside for a while, from what it declined.
+//! Deprioritization: a client that declines repeatedly is served last for a while, for offers like
+//! those it declined.
 //!
-//! A client steps aside from a bundle when one that it returned lately holds as much; of anything
-//! larger it is offered in its turn. So one that wants nothing keeps nobody waiting, and one whose
-//! tasks are too large for fragments loses nothing but fragments.
+//! A client is deprioritized for a bundle if a bundle that it recently declined is at least as
+//! large. Larger bundles are offered to it in the normal order. An idle client therefore delays no
+//! others, and a client whose tasks are too large for fragments loses only fragments.
 
 use std::collections::BTreeSet;
 
@@ -16,26 +17,28 @@ use super::eligible::Offer;
 use super::slab::Slot;
 use super::sums::{Kind, Scalars, amount, holds};
 
-/// The most returned bundles that are remembered of a client.
+/// The maximum number of declined bundles remembered per client.
 const RETURNED_MAX: usize = 16;
 
-/// Clients that step aside from something.
+/// The clients that are deprioritized for some bundle.
 #[derive(Debug, Default)]
 pub(crate) struct Deprioritised {
     clients: FixedBitSet,
-    /// When what a client returned ends, the last of it; also of those with some patience left.
+    /// The latest expiry of each client's declined bundles, including clients still below the
+    /// decline threshold.
     ends: BTreeSet<(Timestamp, Slot)>,
-    /// What every one of them steps aside from, and until when at least; `None`: not known.
+    /// A cached bundle for which all of them are deprioritized, and the time until which it is
+    /// valid. `None` if not computed.
     common: Option<(Timestamp, Vec<(Kind, u128)>)>,
 }
 
 impl Deprioritised {
-    /// Whether the client steps aside from something.
+    /// Whether the client is deprioritized for some bundle.
     pub(crate) fn contains(&self, client: Slot) -> bool {
         self.clients.contains(client as usize)
     }
 
-    /// All of them.
+    /// All deprioritized clients.
     pub(crate) const fn clients(&self) -> &FixedBitSet {
         &self.clients
     }
@@ -58,8 +61,8 @@ impl Deprioritised {
 }
 
 impl ClientState {
-    /// Until when something that it returned holds as much as these amounts; `None`: nothing does
-    /// at `now`.
+    /// The latest expiry among the declined bundles that contain these amounts. `None` if there is
+    /// none at `now`.
     fn covered_until(&self, now: Timestamp, scalars: &Scalars) -> Option<Timestamp> {
         let returned = self.returned.iter();
         returned
@@ -68,14 +71,15 @@ impl ClientState {
             .max()
     }
 
-    /// When the last one of what it returned ends.
+    /// The latest expiry among its declined bundles.
     pub(crate) fn deprioritised_until(&self) -> Option<Timestamp> {
         self.returned.iter().map(|(_, until)| *until).max()
     }
 
-    /// Remembers what was returned: bundles that it holds need not be, nor does it need to be
-    /// when it is held by one that lasts as long. Beyond the most, the one that ends first goes,
-    /// of several the oldest.
+    /// Records a declined bundle, unless a stored one contains it and lasts as long. Drops the
+    /// stored ones that it supersedes.
+    ///
+    /// Above the maximum count, the entry that expires first is evicted, the oldest among ties.
     fn remember(&mut self, back: &Bundle, until: Timestamp) {
         let covered = |(bundle, end): &(Bundle, Timestamp)| {
             until <= *end && holds(bundle.scalars(), back.scalars())
@@ -96,7 +100,7 @@ impl ClientState {
 }
 
 impl Books {
-    /// Counts fruitless returns, at most one between two rounds.
+    /// Records a declined offer. Unused offers extend the streak at most once between two rounds.
     pub(crate) fn note_return(
         &mut self,
         now: Timestamp,
@@ -125,7 +129,7 @@ impl Books {
         }
     }
 
-    /// The row of fruitless returns ends, and stepping aside with it.
+    /// Resets the client's decline streak, which ends its deprioritization.
     pub(crate) fn end_row(&mut self, client: Slot) {
         self.forget_returned(client);
         if let Some(wants) = &mut self.clients[client].wants {
@@ -147,7 +151,8 @@ impl Books {
         }
     }
 
-    /// An agent registered: nobody knows yet whether it is as those that were declined.
+    /// Clears all declined bundles when an agent registers, since it may differ from the declined
+    /// agents.
     pub(crate) fn forget_all_returned(&mut self) {
         while let Some((_, client)) = self.deprioritised.ends.first().copied() {
             self.forget_returned(client);
@@ -162,7 +167,7 @@ impl Books {
         }
     }
 
-    /// Until when the client steps aside from a bundle of these amounts, when it does.
+    /// The time until which the client is deprioritized for these amounts, if it is.
     pub(crate) fn deprioritised_from(
         &self,
         now: Timestamp,
@@ -176,7 +181,7 @@ impl Books {
         wants.covered_until(now, scalars)
     }
 
-    /// Until when the client steps aside from what it may be granted of the agent.
+    /// The time until which the client is deprioritized for this offer on the agent, if it is.
     pub(crate) fn deprioritised_from_offer(
         &self,
         now: Timestamp,
@@ -190,8 +195,8 @@ impl Books {
         }
     }
 
-    /// Whether all who step aside from anything do so from a bundle of these amounts. May say no
-    /// where the answer is yes.
+    /// Whether all deprioritized clients are deprioritized for these amounts. May return a false
+    /// negative.
     pub(crate) fn all_deprioritised_from(&mut self, now: Timestamp, scalars: &Scalars) -> bool {
         let known = self
             .deprioritised
@@ -204,7 +209,8 @@ impl Books {
         all
     }
 
-    /// Of what each returned last, the least of each kind.
+    /// The per-kind minimum of each client's most recently declined bundle, with the earliest
+    /// expiry.
     fn common_deprioritised(&self) -> (Timestamp, Vec<(Kind, u128)>) {
         let mut common: Option<(Timestamp, Vec<(Kind, u128)>)> = None;
         for at in self.deprioritised.clients.ones() {

@@ -1,4 +1,4 @@
-//! In which order agents are offered.
+//! The order in which agents are offered.
 
 use allotment_types::Value;
 use allotment_types::random::mix;
@@ -40,7 +40,7 @@ impl Books {
     }
 }
 
-/// The largest part of any amount that is held.
+/// The agent's utilization: the largest allocated fraction of any scalar resource.
 fn used(agent: &Agent) -> Ratio {
     let mut used = Ratio::ZERO;
     let total = agent.total.resources.iter();

@@ -1,4 +1,4 @@
-//! What modules differ in: the order of clients.
+//! The policy trait. Modules differ only in how they order clients.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -12,10 +12,10 @@ use super::roles::{Branch, Flow};
 use super::sizes::SizeInfo;
 use super::slab::Slot;
 
-/// Who comes first. What they may have, the books say.
+/// Decides the order of clients. The shared eligibility rules decide what each may be granted.
 pub(crate) trait Policy: fmt::Debug + Send + Sized {
-    /// Visits the clients that take offers, in the order in which they may have the agent, until
-    /// `visit` says to stop. It is told the client and its role.
+    /// Visits the active clients in the order in which they may be offered the agent, until `visit`
+    /// returns a stop. `visit` receives the client and its role.
     fn order(
         &mut self,
         books: &Books,
@@ -24,40 +24,40 @@ pub(crate) trait Policy: fmt::Debug + Send + Sized {
         visit: impl FnMut(Slot, Slot) -> Flow,
     );
 
-    /// Who comes first of those for whom `eligible` says yes; `None`: that is left to chance.
+    /// The first client for which `eligible` is true. `None` if the order is random.
     fn first(&self, books: &Books, eligible: impl FnMut(Slot) -> bool) -> Option<Slot>;
 
-    /// Whether `client` is to have what comes free before `other` has more, for a task of this
-    /// size.
+    /// Whether freed resources should be accumulated for a task of `client` with this size before
+    /// `other` gets more.
     fn is_owed(&self, books: &Books, client: Slot, other: Slot, size: &SizeInfo) -> bool {
         books.has_less(client, other, size)
     }
 
-    /// Which of two that are owed something comes first.
+    /// Orders two clients that both qualify for an accumulation.
     fn compare_owed(&self, books: &Books, left: Slot, right: Slot) -> Ordering {
         books.compare_with_promised(left, right)
     }
 
-    /// Clients whose demands are met between guarantees and fair share, one after the other, each
-    /// where it leaves least.
+    /// The clients whose demands are placed between the guarantee and fair-share phases, in order,
+    /// each on the agent where it leaves the least free.
     fn asked_first(&self, _books: &Books) -> Vec<Slot> {
         Vec::new()
     }
 }
 
-/// What policies ask of the books.
+/// Queries for policies.
 impl Books {
-    /// Visits the clients that take offers, the lowest share first.
+    /// Visits the active clients, lowest share first.
     pub(crate) fn walk(&self, view: View, visit: &mut impl FnMut(Slot, Slot) -> Flow) {
         self.roles.walk(view, visit);
     }
 
-    /// What competes below a role, with weights, and what is looked at further down.
+    /// The weighted competitors below a role, and the filter to apply further down.
     pub(crate) fn branches(&self, role: Slot, view: View) -> (View, Vec<(Branch, u64)>) {
         self.roles.branches(role, view)
     }
 
-    /// The clients of the role itself that take offers.
+    /// The role's own active clients.
     pub(crate) fn clients_in(&self, role: Slot) -> impl Iterator<Item = Slot> + '_ {
         self.roles.clients_in(role)
     }
@@ -70,7 +70,7 @@ impl Books {
         self.takers.contains(client as usize)
     }
 
-    /// The clients that take offers and have a demand, with its number.
+    /// The active clients that have a demand, with its sequence number.
     pub(crate) fn asking(&self) -> impl Iterator<Item = (u64, Slot)> + '_ {
         self.all_takers().filter_map(|client| {
             let asked = self.clients[client].wants.as_ref()?.demand.as_ref()?;
@@ -78,25 +78,25 @@ impl Books {
         })
     }
 
-    /// The number of the client's demand, when it has one.
+    /// The sequence number of the client's demand, if it has one.
     pub(crate) fn demand_number(&self, client: Slot) -> Option<u64> {
         let wants = self.clients[client].wants.as_ref()?;
         wants.demand.as_ref().map(|asked| asked.number)
     }
 
-    /// Whether anything is kept for the client until it fits.
+    /// Whether the client has any accumulation.
     pub(crate) fn is_kept_something(&self, client: Slot) -> bool {
         !self.clients[client].promised.is_zero()
     }
 
-    /// The number of the grant that the client got last; 0: none.
+    /// The sequence number of the client's latest grant; 0 if it has none.
     pub(crate) fn served(&self, client: Slot) -> u64 {
         let client = self.clients.get(client);
         let wants = client.and_then(|client| client.wants.as_ref());
         wants.map_or(0, |wants| wants.served)
     }
 
-    /// The client by name.
+    /// The client's framework id and role.
     pub(crate) fn names(&self, client: Slot) -> (&FrameworkId, Option<&Role>) {
         let framework = &self.frameworks[self.clients[client].framework];
         (&framework.id, self.role_of(client))
@@ -114,7 +114,7 @@ impl Books {
         self.rounds
     }
 
-    /// The number of the call of `allocate`: between two, anything may change.
+    /// The sequence number of the current `allocate` call. Anything may change between two calls.
     pub(crate) const fn call(&self) -> u64 {
         self.calls
     }
@@ -129,7 +129,7 @@ impl Books {
 }
 
 impl View {
-    /// Whom a phase need not look at on the agent.
+    /// The filter that skips the clients irrelevant to this phase on this agent.
     pub(crate) fn of(books: &Books, phase: Phase, agent: Slot) -> Self {
         match phase {
             Phase::Guarantees => Self::Guaranteed,

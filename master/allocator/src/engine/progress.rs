@@ -1,8 +1,8 @@
-//! What a round has come to: everything that outlives a call which ends before the round does.
+//! The state of a round that spans several calls.
 //!
-//! One call does a bounded number of evaluations (`Settings::round_looks`); the next one goes on
-//! where it stopped. Facts may come in between: they change what the round finds, and whatever they
-//! bring is for the round behind it.
+//! One call performs a bounded number of evaluations (`Settings::round_looks`), and the next call
+//! continues where it stopped. Inputs may arrive in between. The round sees their effects, but the
+//! changes they queue are left for the next round.
 
 use fixedbitset::FixedBitSet;
 
@@ -11,7 +11,7 @@ use super::news::slot;
 use super::slab::Slot;
 use crate::{Part, UnderWay};
 
-/// How much a call may do, in evaluations: one is one client considered on one agent.
+/// The work limit of one call, in evaluations. One evaluation considers one client on one agent.
 #[derive(Debug)]
 pub(crate) struct Budget {
     most: u64,
@@ -27,12 +27,13 @@ impl Budget {
         self.spent = self.spent.saturating_add(evaluations);
     }
 
-    /// Whether nothing more is begun in this call.
+    /// Whether this call must start no more work.
     pub(crate) const fn is_spent(&self) -> bool {
         self.spent >= self.most
     }
 
-    /// Half of it: filters that end must not keep a round from going on.
+    /// Half of the limit. Expiring filters may use only this much, so that the round still
+    /// advances.
     pub(crate) const fn half(&self) -> u64 {
         self.most.div_ceil(2)
     }
@@ -42,49 +43,49 @@ impl Budget {
     }
 }
 
-/// Whom to look at on an agent.
+/// The clients to evaluate on an agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Who {
     Everybody,
-    /// Nobody, unless the accumulation that is kept there ends in this round.
+    /// No clients, unless the agent's accumulation ends in this round.
     Nobody,
-    /// Clients with news on all agents, and those with news on this one: a range of `pairs`.
+    /// The changed clients, plus those whose filter on this agent expired (a range of `pairs`).
     Newcomers {
         begin: usize,
         end: usize,
     },
 }
 
-/// An agent that a round looks at.
+/// An agent that a round examines.
 #[derive(Debug)]
 pub(crate) struct Evaluation {
     pub(crate) agent: Slot,
     pub(crate) who: Who,
 }
 
-/// A round between its begin and its end.
+/// The state of a round in progress.
 #[derive(Debug)]
 pub(crate) struct Progress {
     pub(crate) stage: Part,
-    /// Calls that took part in it.
+    /// The number of calls spent on it.
     pub(crate) calls: u64,
-    /// Where in `evaluations`, or in `line`, the stage is.
+    /// The current stage's position in `evaluations` or `line`.
     pub(crate) at: usize,
-    /// Agents as they take turns in this round: those with news, and those with an accumulation,
+    /// The agents to examine, in placement order: the changed ones, and those with an accumulation,
     /// which may end.
     pub(crate) evaluations: Vec<Evaluation>,
     pub(crate) newcomers: Vec<Slot>,
     pub(crate) pairs: Vec<(Slot, Slot)>,
-    /// The clients of a stage that takes one after the other.
+    /// The clients to serve in a stage that iterates over clients.
     pub(crate) line: Vec<Slot>,
-    /// Between calls: agents whose accumulation ended in this round, and which are to be looked at
-    /// again.
+    /// Saved between calls: the agents whose accumulation ended in this round and which must be
+    /// examined again.
     pub(crate) ended: Vec<Slot>,
     pub(crate) news: FixedBitSet,
 }
 
 impl Progress {
-    /// Takes the news.
+    /// Starts a round by taking the pending changes.
     pub(crate) fn new(books: &mut Books) -> Self {
         let newcomers = books.news.take_clients();
         let mut pairs = std::mem::take(&mut books.news.pairs);
@@ -139,7 +140,7 @@ impl Progress {
 }
 
 impl Books {
-    /// How far the round has come that the last call left unfinished.
+    /// The progress of the round that the last call left unfinished.
     pub(crate) fn report_under_way(&self) -> Option<UnderWay> {
         let progress = self.under_way.as_ref()?;
         let of = match progress.stage {

@@ -1,7 +1,7 @@
-//! Quotas: what roles consume, what limits leave, what guarantees still need.
+//! Quota accounting: consumption, room under limits, and unsatisfied guarantees.
 //!
-//! A role's consumption covers everything reserved for it or below it, and what clients there
-//! hold of the rest (Mesos: `quota.md`).
+//! A role's consumption is everything reserved for it or its descendants, plus the unreserved
+//! resources allocated to their clients (Mesos: `quota.md`).
 
 use super::roles::{Node, ROOT, Roles};
 use super::slab::Slot;
@@ -25,7 +25,7 @@ impl Node {
         self.quota.as_ref().map_or(&[], |quota| &quota.guarantees)
     }
 
-    /// What of its own guarantee is not satisfied yet.
+    /// The unsatisfied part of the role's own guarantee.
     pub(crate) fn unsatisfied(&self, kind: Kind) -> u128 {
         amount(self.guarantees(), kind).saturating_sub(self.consumed.get(kind))
     }
@@ -36,13 +36,14 @@ impl Node {
         guarantees.any(|(kind, guarantee)| *guarantee > self.consumed.get(*kind))
     }
 
-    /// What its own limit leaves; `None`: no limit.
+    /// The room under the role's own limit; `None` if there is no limit.
     pub(crate) fn own_room(&self, kind: Kind) -> Option<u128> {
         let (_, limit) = self.limits().iter().find(|(limited, _)| *limited == kind)?;
         Some(limit.saturating_sub(self.consumed.get(kind)))
     }
 
-    /// Whether its own limits leave every taker below without something it cannot do without.
+    /// Whether the role's own limits are exhausted for some resource that each active client in the
+    /// subtree requires.
     pub(crate) fn is_starved(&self) -> bool {
         if self.limits().is_empty() {
             return false;
@@ -55,7 +56,7 @@ impl Node {
 }
 
 impl Roles {
-    /// What the limits of the role and those above it leave; `None`: no limit.
+    /// The room under the limits of the role and its ancestors; `None` if there is no limit.
     pub(crate) fn room(&self, slot: Slot, kind: Kind) -> Option<u128> {
         if self.n_limited == 0 {
             return None;
@@ -65,7 +66,7 @@ impl Roles {
             .min()
     }
 
-    /// The largest unsatisfied guarantee of the role and those above it.
+    /// The largest unsatisfied guarantee of the role and its ancestors.
     pub(crate) fn promised(&self, slot: Slot, kind: Kind) -> u128 {
         if self.n_guaranteed == 0 {
             return 0;
@@ -86,7 +87,7 @@ impl Roles {
         self.n_guaranteed > 0 || self.n_limited > 0
     }
 
-    /// The role consumes more, or less.
+    /// Increases or decreases the role's consumption.
     pub(crate) fn consume(&mut self, slot: Slot, amounts: &Scalars, more: bool) {
         if amounts.is_empty() {
             return;
@@ -105,7 +106,8 @@ impl Roles {
         self.refresh_need(slot);
     }
 
-    /// More room below a limit that was felt is news for everybody below it.
+    /// Records that a limit which restricted offers has more room, so that the clients below it are
+    /// examined again.
     fn note_room(&mut self, slot: Slot) {
         let felt = self.nodes[slot].cut || self.was_starved(slot);
         let node = &mut self.nodes[slot];
@@ -116,7 +118,7 @@ impl Roles {
         }
     }
 
-    /// The limits of the role and those above it made a difference to an offer.
+    /// Records that the limits of the role or its ancestors reduced an offer.
     pub(crate) fn mark_cut(&mut self, slot: Slot) {
         let mut at = slot;
         while at != ROOT {
@@ -126,7 +128,7 @@ impl Roles {
         }
     }
 
-    /// Works out again what the role and those above it need.
+    /// Recomputes the unsatisfied guarantees of the role and its ancestors.
     fn refresh_need(&mut self, slot: Slot) {
         if self.n_guaranteed == 0 && self.nodes[ROOT].need_below.is_zero() {
             return;
@@ -155,7 +157,8 @@ impl Roles {
         }
     }
 
-    /// The default quota ends what was set. The caller places and tidies the node.
+    /// Sets the quota; the default value removes it. The caller must reposition the node and remove
+    /// it if unused.
     pub(crate) fn set_quota(&mut self, slot: Slot, quota: Quota, kinds: &mut Kinds) {
         self.changes += 1;
         let new = (quota != Quota::default()).then(|| {

@@ -1,18 +1,17 @@
-//! Ranks: numbers that stand in the order of names.
+//! Ranks: integers that sort in the same order as names.
 //!
-//! Shares are often equal on a cluster of equal machines, and ties fall to names. Comparing ranks
-//! instead costs no look at the names, and keeps them out of the lists that are ordered by them.
-//! A rank lasts until more names come between two others than there is room for; then all are
-//! given anew, by [`spread`], in the same order.
+//! On a cluster of identical machines shares are often equal, and ties are broken by name.
+//! Comparing ranks avoids reading the names and storing them in the sorted lists. When no gap is
+//! left between two neighbours, [`spread`] reassigns all ranks in the same order.
 
-/// The place of a name among all of its kind: above 0 and below [`MOST`].
+/// The position of a name among all names of its kind: above 0 and below [`MOST`].
 pub(crate) type Rank = u64;
 
-/// No rank is as large: what a bit above it says comes first.
+/// The exclusive upper bound of ranks. Higher bits are flags that take precedence in comparisons.
 const MOST: Rank = 1 << 62;
 
-/// Ids count up, so that most new names come behind all others: at this distance there is room
-/// for a billion of them, and for thirty that halve it between any two.
+/// The gap between consecutive ranks. Ids count up, so most new names sort last. This gap allows a
+/// billion of those, and thirty bisections between any two.
 const STEP: Rank = 1 << 32;
 
 /// A rank for a name between two neighbours; `None`: there is no room.
@@ -27,7 +26,7 @@ pub(crate) fn between(below: Option<Rank>, above: Option<Rank>) -> Option<Rank> 
     (low < rank && rank < high).then_some(rank)
 }
 
-/// Ranks for so many names, in their order and with as much room between any two.
+/// Evenly spaced ascending ranks for `n` names.
 pub(crate) fn spread(n: usize) -> impl Iterator<Item = Rank> {
     let n = n as u64;
     let step = STEP.min(MOST / (n + 1));
@@ -44,7 +43,7 @@ mod tests {
 
     use super::*;
 
-    /// Names with their ranks, and how often all were given anew.
+    /// Names with their ranks, and the number of times all ranks were reassigned.
     #[derive(Default)]
     struct Ranked {
         names: BTreeMap<u32, Rank>,

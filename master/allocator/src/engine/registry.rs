@@ -1,4 +1,4 @@
-//! Facts about agents, as they arrive.
+//! Handlers for agent inputs: registration, activation, removal and resource conversion.
 
 use std::sync::Arc;
 
@@ -52,7 +52,8 @@ impl Books {
         self.forget_all_returned();
     }
 
-    /// What runs on an agent already, as far as the agent has it.
+    /// Records an allocation that already exists on the agent, limited to the resources that the
+    /// agent has.
     fn register_used(&mut self, agent: Slot, grant: &Grant) {
         let state = &self.agents[agent];
         let there = state.free.resources.plus(&state.shared());
@@ -61,7 +62,7 @@ impl Books {
         let alone = without_shared(&mut self.bundles, &named);
         let mut held = self.bundles.common(&alone, &there);
         if named.shared {
-            // Copies of a shared volume are no less there for being held.
+            // A shared volume stays available while copies of it are allocated.
             let copies = named
                 .resources
                 .filter(|name, lot| lot.is_shared() && there.resources.get(name, lot).is_some());
@@ -77,7 +78,7 @@ impl Books {
         self.place(client);
     }
 
-    /// Constraints do not know the agent in this slot.
+    /// Invalidates every client's cached constraint result for this agent slot.
     fn forget_verdicts(&self, slot: Slot) {
         for (_, client) in self.clients.iter() {
             if let Some(wants) = &client.wants
@@ -165,7 +166,7 @@ impl Books {
         Ok(())
     }
 
-    /// The shared lots that nobody holds a copy of.
+    /// The shared lots of which no copy is allocated.
     fn unheld_shared(&self, agent: &Agent) -> Resources {
         let held = |name: &_, lot: &_| {
             let mut holders = agent.held.iter();
@@ -174,7 +175,7 @@ impl Books {
         agent.shared().filter(|name, lot| !held(name, lot))
     }
 
-    /// `from` leaves the agent, and `to` comes in its place.
+    /// Replaces `from` with `to` on the agent.
     fn exchange(&mut self, agent: Slot, client: Option<Slot>, from: &Bundle, to: &Bundle) {
         if let Some(client) = client {
             self.release(agent, client, from);

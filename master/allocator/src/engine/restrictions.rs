@@ -1,4 +1,4 @@
-//! What the master's planner withholds from rounds, and what it grants itself.
+//! The planner's interface: restrictions on rounds, and direct grants.
 
 use allotment_types::{AgentId, FrameworkId, Role, Timestamp};
 
@@ -29,7 +29,7 @@ impl Books {
         }
     }
 
-    /// The agent and the client, if the client takes offers of that agent.
+    /// The agent and client slots, if the client is eligible for offers from that agent.
     pub(crate) fn offerable(
         &self,
         framework: &FrameworkId,
@@ -58,7 +58,8 @@ impl Books {
         true
     }
 
-    /// What limits leave of a kind after reservations; `None`: no limit.
+    /// The room under the role's limits for a kind, after the planner's reservations; `None` if
+    /// there is no limit.
     pub(crate) fn limit_room(&self, role: Slot, kind: Kind) -> Option<u128> {
         if self.restrictions.limits.is_empty() {
             return self.roles.room(role, kind);
@@ -72,7 +73,7 @@ impl Books {
         rooms.min()
     }
 
-    /// What guarantees leave of a kind for this client.
+    /// The amount of a kind that this client may take without using the headroom for guarantees.
     pub(crate) fn spare_for(&self, case: &Case<'_>, kind: Kind) -> u128 {
         let Restrictions {
             headroom,

@@ -1,7 +1,8 @@
-//! The tree of roles: what is held, counted and promised at each, and the order among siblings.
+//! The role tree, with each role's allocations, grant counts and accumulations, and the order among
+//! siblings.
 //!
-//! A node's sums cover its whole subtree. Below a node compete its child roles and the *virtual
-//! leaf*, which stands for the clients of the role itself.
+//! A node's sums cover its whole subtree. Below a node, its child roles compete with the *virtual
+//! leaf*, which represents the role's own clients.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,13 +15,14 @@ use super::ranks::{Rank, between, spread};
 use super::slab::{Slab, Slot};
 use super::sums::{Kind, Scalars, Sums, Totals};
 
-/// The weight of a role that was given none, in thousandths.
+/// The default weight of a role, in thousandths.
 pub(crate) const WEIGHT_DEFAULT: u64 = 1000;
 
 /// The node above all roles.
 pub(crate) const ROOT: Slot = 0;
 
-/// The least that a client takes: all amounts of any one list. No list at all: it takes anything.
+/// A client's minimum request: an offer must contain all amounts of at least one list. With no
+/// lists, any offer qualifies.
 pub(crate) type Appetite = Arc<Vec<Vec<(Kind, u128)>>>;
 
 /// A role.
@@ -28,13 +30,14 @@ pub(crate) type Appetite = Arc<Vec<Vec<(Kind, u128)>>>;
 pub(crate) struct Node {
     /// `None`: the root.
     pub(crate) role: Option<Role>,
-    /// Of its name among its siblings.
+    /// The rank of its name among its siblings.
     rank: Rank,
     pub(crate) parent: Slot,
     pub(super) depth: u32,
-    /// Clients, a weight, a quota, and roles below with any of them: the node counts grants.
+    /// References from clients, a weight, a quota and child roles that have any of these. The grant
+    /// counts are reset when this reaches zero.
     refs: u32,
-    /// Reservations, and roles below: the node is there.
+    /// References from reservations and child roles, which only keep the node alive.
     keeps: u32,
     weight: Option<u64>,
     pub(super) quota: Option<Box<NodeQuota>>,
@@ -42,12 +45,13 @@ pub(crate) struct Node {
     pub(crate) held: Sums,
     /// Held by clients of the role itself.
     pub(super) own_held: Sums,
-    /// What is kept until it fits, for the subtree and for clients of the role itself.
+    /// The total size of the subtree's accumulations. The next field covers only the role's own
+    /// clients.
     pub(super) promised: Sums,
     pub(super) own_promised: Sums,
     /// What counts against quotas.
     pub(crate) consumed: Sums,
-    /// Of guarantees not yet satisfied, at this node or below.
+    /// The unsatisfied guarantees of this node or its descendants.
     pub(super) need: Sums,
     /// The sum of the children's needs.
     pub(super) need_below: Sums,
@@ -55,18 +59,18 @@ pub(crate) struct Node {
     count: u64,
     /// Grants to clients of the role itself.
     own_count: u64,
-    /// Clients of the role itself that take offers.
+    /// The role's own active clients.
     clients: Line,
-    /// How many of them.
+    /// The number of the role's own active clients.
     own_takers: u32,
-    /// How many clients of the subtree take offers.
+    /// The number of active clients in the subtree.
     takers: u32,
-    /// Of takers in the subtree, with their number.
+    /// The minimum requests of the subtree's active clients, each with its number of clients.
     appetites: BTreeMap<Appetite, u32>,
     children: Children,
     place: Option<Place>,
     leaf: Option<Place>,
-    /// Limits cut what a client of the subtree was offered, or kept it from offers.
+    /// Whether limits reduced or prevented an offer to a client in the subtree.
     pub(super) cut: bool,
 }
 
@@ -75,25 +79,25 @@ impl Node {
         self.weight.unwrap_or(WEIGHT_DEFAULT)
     }
 
-    /// How many clients of the subtree take offers.
+    /// The number of active clients in the subtree.
     pub(crate) const fn n_takers(&self) -> u32 {
         self.takers
     }
 
-    /// The different appetites of takers in the subtree.
+    /// The distinct minimum requests of the subtree's active clients.
     pub(crate) fn appetites(&self) -> impl Iterator<Item = &Appetite> {
         self.appetites.keys()
     }
 
-    /// Whether some guarantee at it or below is unsatisfied, and whether its limits leave too
-    /// little for any offer of plain resources.
+    /// Whether a guarantee in the subtree is unsatisfied, and whether its limits leave too little
+    /// for any offer of plain resources.
     fn flags(&self) -> (bool, bool) {
         let guaranteed = self.is_unsatisfied() || self.children.any_guaranteed();
         let starved = self.is_starved() || !self.children.any_fed();
         (guaranteed, starved)
     }
 
-    /// How well the subtree is served, from the sums as they are.
+    /// The subtree's current share and grant count.
     fn standing(&self, totals: &Totals) -> Standing {
         Standing {
             share: self.held.dominant(totals, self.weight()),
@@ -101,7 +105,7 @@ impl Node {
         }
     }
 
-    /// How well the clients of the role itself are served.
+    /// The current share and grant count of the role's own clients.
     pub(crate) fn leaf_standing(&self, totals: &Totals) -> Standing {
         Standing {
             share: self.own_held.dominant(totals, WEIGHT_DEFAULT),
@@ -109,18 +113,18 @@ impl Node {
         }
     }
 
-    /// What decides the place of the node among its siblings, from the sums as they are.
+    /// The node's current sort key among its siblings.
     pub(crate) fn among_siblings(&self, totals: &Totals) -> (Standing, &str) {
         (self.standing(totals), self.role.as_ref().map_or("", name))
     }
 }
 
-/// On which side of the virtual leaf a role stands among its siblings.
+/// The rank bit that places a role before or after the virtual leaf.
 fn beside_leaf(role: &Role) -> Rank {
     if name(role) < LEAF { 0 } else { LEAF_RANK }
 }
 
-/// What competes below a role.
+/// A competitor below a role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Branch {
     /// The clients of the role itself.
@@ -128,28 +132,28 @@ pub(crate) enum Branch {
     Role(Slot),
 }
 
-/// Whether a walk goes on.
+/// Whether a walk continues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Flow {
     Next,
     Stop,
 }
 
-/// All roles that somebody refers to.
+/// The tree of all roles in use.
 #[derive(Debug)]
 pub(crate) struct Roles {
     pub(super) nodes: Slab<Node>,
     by_role: BTreeMap<Role, Slot>,
-    /// Some role was given no rank of its own: there was no room among the others.
+    /// Whether a role got no distinct rank because there was no gap between its neighbours.
     pub(crate) crowded: bool,
     /// How many roles have a guarantee, or a limit.
     pub(super) n_guaranteed: usize,
     pub(super) n_limited: usize,
-    /// Roles with more room below their limits than when they were cut.
+    /// The roles whose limits have more room than when they last reduced an offer.
     pub(super) loosened: Vec<Slot>,
-    /// More of a guarantee is unsatisfied than before.
+    /// Whether the unsatisfied part of some guarantee has grown.
     pub(super) promised_more: bool,
-    /// Counts changes that matter to quotas.
+    /// A counter of the changes that affect quotas.
     pub(super) changes: u64,
 }
 
@@ -170,7 +174,7 @@ impl Default for Roles {
     }
 }
 
-/// Nodes come and go.
+/// Adding and removing nodes.
 impl Roles {
     pub(crate) fn find(&self, role: &Role) -> Option<Slot> {
         self.by_role.get(role).copied()
@@ -180,7 +184,8 @@ impl Roles {
         &self.nodes[slot]
     }
 
-    /// The node of a role and those above it; the caller refers to it or tidies it.
+    /// Finds or creates the node of a role and its ancestors. The caller must add a reference or
+    /// remove it again.
     pub(crate) fn ensure(&mut self, role: &Role) -> Slot {
         if let Some(slot) = self.find(role) {
             return slot;
@@ -199,7 +204,7 @@ impl Roles {
         slot
     }
 
-    /// A rank for a role that is not there. Siblings stand in the order of their paths.
+    /// Chooses a rank for a new role. Siblings are ordered by path.
     fn rank(&mut self, role: &Role) -> Rank {
         let path = |slot: &Slot| self.nodes[*slot].rank & !LEAF_RANK;
         let below = self.by_role.range(..role).next_back();
@@ -210,8 +215,8 @@ impl Roles {
         rank.unwrap_or_default() | beside_leaf(role)
     }
 
-    /// Gives all roles new ranks, when they were crowded; places are worth nothing until the
-    /// next [`Self::rebuild`].
+    /// Reassigns all ranks if they ran out of gaps. The order is then invalid until the next
+    /// [`Self::rebuild`].
     pub(crate) fn make_room(&mut self) {
         if !std::mem::take(&mut self.crowded) {
             return;
@@ -221,14 +226,14 @@ impl Roles {
         }
     }
 
-    /// The node and those above it, up to the root.
+    /// The node and its ancestors, up to the root.
     pub(crate) fn path(&self, slot: Slot) -> impl Iterator<Item = Slot> + '_ {
         std::iter::successors(Some(slot), |slot| {
             (*slot != ROOT).then(|| self.nodes[*slot].parent)
         })
     }
 
-    /// One more client, weight or quota.
+    /// Adds a reference from a client, weight or quota.
     pub(crate) fn refer(&mut self, slot: Slot) {
         let mut slot = slot;
         loop {
@@ -241,7 +246,8 @@ impl Roles {
         }
     }
 
-    /// One client, weight or quota less; the caller places and tidies the node.
+    /// Drops a reference from a client, weight or quota. The caller must reposition the node and
+    /// remove it if unused.
     pub(crate) fn release(&mut self, slot: Slot) {
         let mut at = slot;
         loop {
@@ -256,7 +262,7 @@ impl Roles {
         }
     }
 
-    /// Something on an agent is reserved for the role, or no longer is.
+    /// Adds or removes a reservation for the role.
     pub(crate) fn reserve(&mut self, role: &Role, amounts: &Scalars, more: bool) {
         let slot = self.ensure(role);
         if more {
@@ -268,7 +274,7 @@ impl Roles {
         self.tidy(slot);
     }
 
-    /// Forgets a node that nobody refers to, and those above it.
+    /// Removes the node and then its ancestors, as long as they are unreferenced.
     pub(crate) fn tidy(&mut self, slot: Slot) {
         let mut slot = slot;
         while slot != ROOT && self.nodes[slot].refs == 0 && self.nodes[slot].keeps == 0 {
@@ -283,7 +289,8 @@ impl Roles {
         }
     }
 
-    /// The default ends a weight. The caller places and tidies the node.
+    /// Sets the weight; the default value removes it. The caller must reposition the node and
+    /// remove it if unused.
     pub(crate) fn set_weight(&mut self, role: &Role, weight: u64) -> Slot {
         let slot = self.ensure(role);
         let weight = (weight != WEIGHT_DEFAULT).then_some(weight.max(1));
@@ -297,9 +304,9 @@ impl Roles {
     }
 }
 
-/// What is held, and the order that follows from it.
+/// Allocation sums, and the order derived from them.
 impl Roles {
-    /// A client of the role holds more, or less.
+    /// Adds to or subtracts from the allocations of a client of the role.
     pub(crate) fn hold(&mut self, slot: Slot, scalars: &Scalars, more: bool) {
         let change = if more { Sums::add } else { Sums::subtract };
         change(&mut self.nodes[slot].own_held, scalars);
@@ -311,7 +318,7 @@ impl Roles {
         }
     }
 
-    /// More is kept for a client of the role until it fits, or less.
+    /// Adds to or subtracts from the accumulations of a client of the role.
     pub(crate) fn promise(&mut self, slot: Slot, scalars: &Scalars, more: bool) {
         let change = if more { Sums::add } else { Sums::subtract };
         change(&mut self.nodes[slot].own_promised, scalars);
@@ -324,7 +331,7 @@ impl Roles {
         }
     }
 
-    /// A client of the role was granted something.
+    /// Counts a grant to a client of the role.
     pub(crate) fn count(&mut self, slot: Slot) {
         self.nodes[slot].own_count += 1;
         let mut at = slot;
@@ -335,7 +342,7 @@ impl Roles {
         }
     }
 
-    /// A client takes offers, no longer does, or has another place among the role's clients.
+    /// Inserts, removes or moves a client among the role's active clients.
     pub(crate) fn replace_client(
         &mut self,
         slot: Slot,
@@ -368,7 +375,7 @@ impl Roles {
         }
     }
 
-    /// A taker in the role wants this, or no longer.
+    /// Adds or removes the minimum request of an active client in the role.
     pub(crate) fn change_appetite(&mut self, slot: Slot, appetite: &Appetite, more: bool) {
         let mut at = slot;
         loop {
@@ -388,7 +395,7 @@ impl Roles {
         }
     }
 
-    /// Puts the role and those above it where they belong.
+    /// Updates the position of the role and its ancestors.
     pub(crate) fn place_up(&mut self, slot: Slot, totals: &Totals) {
         if slot == ROOT {
             return;
@@ -445,8 +452,8 @@ impl Roles {
         siblings.replace(old.as_ref(), new.as_ref());
     }
 
-    /// Before it gets a sibling an only child is put where it belongs: until then that did not
-    /// matter, and was not kept up to date.
+    /// Updates an only child's position before it gets a sibling. The position is not maintained
+    /// while it is alone.
     fn refresh_lone(&mut self, parent: Slot, totals: &Totals) {
         let lone = self.nodes[parent].children.lone();
         match lone.map(|key| (key.is_leaf(), key.slot)) {
@@ -456,7 +463,7 @@ impl Roles {
         }
     }
 
-    /// The only client of the role itself that takes offers.
+    /// The role's own active client, if there is exactly one.
     pub(crate) fn lone_client(&self, slot: Slot) -> Option<Slot> {
         self.nodes[slot].clients.lone().map(|key| key.slot)
     }
@@ -469,7 +476,7 @@ impl Roles {
                 rank: LEAF_RANK,
                 slot,
             },
-            // Where the role's own guarantee is unsatisfied, everything below it is walked.
+            // If the role's own guarantee is unsatisfied, its whole subtree is walked anyway.
             guaranteed: false,
             starved: false,
         })
@@ -492,13 +499,14 @@ impl Roles {
         })
     }
 
-    /// Whether plain resources are out of reach for every taker in the subtree.
+    /// Whether limits kept plain resources from every active client in the subtree when its
+    /// position was last updated.
     pub(super) fn was_starved(&self, slot: Slot) -> bool {
         let place = self.nodes[slot].place.as_ref();
         place.is_some_and(|place| place.starved)
     }
 
-    /// Orders everything anew; `clients` are the places of all takers, by role.
+    /// Rebuilds the whole order. `clients` holds the keys of all active clients, by role.
     pub(crate) fn rebuild(&mut self, mut clients: BTreeMap<Slot, Vec<Key>>, totals: &Totals) {
         let mut by_depth: Vec<(u32, Slot)> = self
             .nodes
@@ -531,7 +539,7 @@ impl Roles {
         }
     }
 
-    /// Visits the clients that take offers, in order.
+    /// Visits the active clients in order.
     pub(crate) fn walk(&self, view: View, visit: &mut impl FnMut(Slot, Slot) -> Flow) {
         self.walk_below(ROOT, view, visit);
     }
@@ -564,7 +572,7 @@ impl Roles {
         false
     }
 
-    /// What competes below a role, with weights, and what is looked at further down.
+    /// The weighted competitors below a role, and the filter to apply further down.
     pub(crate) fn branches(&self, slot: Slot, view: View) -> (View, Vec<(Branch, u64)>) {
         let node = &self.nodes[slot];
         let view = if view == View::Guaranteed && node.is_unsatisfied() {
@@ -582,12 +590,12 @@ impl Roles {
         (view, branches.collect())
     }
 
-    /// The clients of the role itself that take offers, in order.
+    /// The role's own active clients, in order.
     pub(crate) fn clients_in(&self, slot: Slot) -> impl Iterator<Item = Slot> + '_ {
         self.nodes[slot].clients.iter().map(|key| key.slot)
     }
 
-    /// The takers of a subtree, in order.
+    /// The active clients of a subtree, in order.
     pub(crate) fn takers_below(&self, slot: Slot) -> Vec<Slot> {
         let mut takers = Vec::new();
         self.walk_below(slot, View::All, &mut |client, _| {

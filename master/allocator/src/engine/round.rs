@@ -1,4 +1,4 @@
-//! A round: whom to offer what. What it has come to between two calls is [`Progress`].
+//! The allocation round, which decides the offers. [`Progress`] holds its state between calls.
 
 use std::cmp::Ordering;
 
@@ -13,7 +13,7 @@ use super::slab::Slot;
 use super::sums::Ratio;
 use crate::{Allocation, Part, Round};
 
-/// One round at work, within one call.
+/// Runs a round for the duration of one call.
 #[derive(Debug)]
 pub(crate) struct Turn<'a> {
     pub(crate) books: &'a mut Books,
@@ -40,12 +40,13 @@ impl Books {
         }
         let news = self.news.any();
         if news || self.under_way.is_none() {
-            // Else only the round itself changed what counts against quotas.
+            // Otherwise only the round itself has changed quota consumption.
             self.note_quotas();
         }
         if let Some(progress) = self.under_way.take() {
             let progress = *progress;
-            // What came meanwhile waits until this round is over; then it has its own at once.
+            // Changes that arrived between calls wait until this round ends, and then get a new
+            // round immediately.
             let agents = self.news.take_agents();
             self.news.give_back(&progress.news);
             self.run(now, progress, policy, &mut budget, &mut decided);
@@ -62,7 +63,7 @@ impl Books {
         decided
     }
 
-    /// Begins a round, when everything is known that time has ended.
+    /// Starts a round, unless expired filters are still waiting to be processed.
     fn begin_round(
         &mut self,
         now: Timestamp,
@@ -78,7 +79,7 @@ impl Books {
         self.run(now, progress, policy, budget, decided);
     }
 
-    /// Brings a round to its end, or as far as the budget goes.
+    /// Runs a round until it completes or the budget is spent.
     fn run(
         &mut self,
         now: Timestamp,
@@ -107,7 +108,7 @@ impl Books {
         decided.inverse.extend(self.ask_to_leave(now));
     }
 
-    /// What the next round compares with.
+    /// Saves the quota state that the next round compares against.
     fn remember(&mut self) {
         self.changes_seen = self.roles.changes;
         if self.roles.n_guaranteed == 0 {
@@ -120,12 +121,12 @@ impl Books {
         self.spare_seen = spare;
     }
 
-    /// Turns what happened to quotas into news about agents and clients.
+    /// Translates quota changes into changed agents and clients.
     fn note_quotas(&mut self) {
         if !self.roles.any_quota() {
             return;
         }
-        // The takers below a role are listed by its order.
+        // Listing a role's active clients requires an up-to-date order.
         self.sort();
         if self.roles.changes != self.changes_seen {
             self.news.trick();
@@ -151,7 +152,7 @@ impl Books {
 }
 
 impl Turn<'_> {
-    /// Goes on with the round, as far as the budget goes; says whether it is over.
+    /// Advances the round as far as the budget allows. Returns whether it is complete.
     fn is_over(&mut self, policy: &mut impl Policy) -> bool {
         if self.round.stage != Part::Holes {
             self.books.sort();
@@ -181,12 +182,12 @@ impl Turn<'_> {
         }
     }
 
-    /// Phase 1 is left out as a whole when no guarantee is unsatisfied.
+    /// The guarantee phase is skipped entirely when all guarantees are satisfied.
     fn is_skipped(&self) -> bool {
         self.round.at == 0 && self.books.roles.required().is_zero()
     }
 
-    /// Looks at every agent in turn.
+    /// Evaluates each agent in order. Returns whether the phase is complete.
     fn phase(&mut self, policy: &mut impl Policy, phase: Phase) -> bool {
         while self.round.at < self.round.evaluations.len() {
             if !self.evaluate(policy, phase, self.round.at) {
@@ -210,8 +211,8 @@ impl Turn<'_> {
         true
     }
 
-    /// Grants the client what it may have of the agent where that leaves least of what was
-    /// asked; says whether there was one.
+    /// Grants the client's demand on the agent where the least of the demanded resources stays
+    /// free. Returns whether there was such an agent.
     fn place_best(&mut self, policy: &impl Policy, client: Slot) -> bool {
         if !self.books.is_taker(client) {
             return false;
@@ -248,13 +249,13 @@ impl Turn<'_> {
         if !self.is_kept_for_another(policy, agent, client, &offer) {
             self.grant(agent, client, offer);
         }
-        // What is left may be for anybody.
+        // Any client may be eligible for the remainder.
         self.round.evaluations[at].who = Who::Everybody;
         true
     }
 
-    /// When accumulations ended, their agents are looked at once more, in both phases. Says whether
-    /// one did.
+    /// Schedules the agents whose accumulations ended for another pass through both phases. Returns
+    /// whether there are any.
     fn reopen(&mut self) -> bool {
         if self.books.accumulations.ended.is_empty() {
             return false;
@@ -267,7 +268,8 @@ impl Turn<'_> {
         true
     }
 
-    /// Grants of one agent until nobody may be granted more; says whether it came so far.
+    /// Makes grants on one agent until no client is eligible. Returns false if the budget ran out
+    /// first.
     fn evaluate(&mut self, policy: &mut impl Policy, phase: Phase, at: usize) -> bool {
         let evaluation = &mut self.round.evaluations[at];
         let news = evaluation.who != Who::Nobody;
@@ -290,7 +292,7 @@ impl Turn<'_> {
             }
             let who = self.round.evaluations[at].who;
             let pick = match who {
-                // In a round only an accumulation that ends makes news of its agent.
+                // During a round, an agent is marked as changed only when its accumulation ends.
                 Who::Nobody if !self.books.news.agents.contains(agent as usize) => return true,
                 Who::Nobody | Who::Everybody => self.first_of_all(policy, phase, agent),
                 Who::Newcomers { begin, end } => self.first_of_newcomers(phase, agent, begin..end),
@@ -311,7 +313,7 @@ impl Turn<'_> {
         true
     }
 
-    /// Keeps what the client would be granted for somebody who is owed it, if there is one. Says
+    /// Starts an accumulation instead of this grant if another client takes precedence. Returns
     /// whether it did.
     fn is_kept_for_another(
         &mut self,
@@ -364,7 +366,8 @@ impl Turn<'_> {
                     .deprioritised_from(now, client, free.scalars())
                     .is_some()
             {
-                // Whatever it may have of the agent, the one that was found comes before it.
+                // This client is deprioritized for any offer here, so the fallback already found
+                // comes before it.
                 return Flow::Next;
             }
             let Some(case) = books.case(now, phase, agent, client) else {
@@ -395,8 +398,8 @@ impl Turn<'_> {
         pick.or(last)
     }
 
-    /// Whether a short look tells that all who did not decline everything that is free step
-    /// aside from it, so that they come in their order again.
+    /// A quick check that every client which has not filtered the free resources is deprioritized
+    /// for them. In that case the normal order applies.
     fn nobody_stays(&mut self, agent: Slot) -> bool {
         let books = &mut *self.books;
         let filters = &books.agents[agent].filters;
@@ -407,7 +410,7 @@ impl Turn<'_> {
         books.all_deprioritised_from(self.now, free.scalars())
     }
 
-    /// Whether a short look tells that nobody can be granted anything.
+    /// A quick check that no client can be granted anything on the agent.
     fn is_hopeless(&self, agent: Slot) -> bool {
         let state = &self.books.agents[agent];
         if state.filters.masks_all(&self.books.takers) {
@@ -458,7 +461,8 @@ impl Turn<'_> {
         best.map(|(_, client, offer)| (client, offer))
     }
 
-    /// Remembers what was cut, so that news about quotas find it.
+    /// Records where quotas reduced offers, so that a quota change triggers another evaluation
+    /// there.
     fn apply(&mut self, agent: Slot, cuts: &Cuts) {
         for role in &cuts.roles {
             self.books.roles.mark_cut(*role);
@@ -532,7 +536,7 @@ impl Turn<'_> {
 }
 
 impl Books {
-    /// The largest part, of any name of the demand, of the agent's total that stays free.
+    /// The largest fraction of the agent's total that stays free, over the resources in the demand.
     fn left_over(&self, case: &Case<'_>, offer: &Offer) -> Ratio {
         let (Offer::Part(taken, _), Some(asked)) = (offer, &case.wants.demand) else {
             return Ratio::ZERO;
@@ -545,7 +549,7 @@ impl Books {
         names.max().unwrap_or(Ratio::ZERO)
     }
 
-    /// The shared lots of the agent that the client may have and that nobody was offered in this
+    /// Takes the agent's shared lots that the client may use and that have not been offered in this
     /// round.
     fn share(&mut self, now: Timestamp, agent: Slot, client: Slot) -> Resources {
         let round = self.rounds;
@@ -564,7 +568,7 @@ impl Books {
     }
 }
 
-/// What made a difference while an agent was looked at.
+/// The quota rules that reduced offers while one agent was evaluated.
 #[derive(Debug, Default)]
 struct Cuts {
     roles: Vec<Slot>,

@@ -1,4 +1,5 @@
-//! What clients wait for: tasks of which size, as they say, or as their tasks and declines tell.
+//! The task sizes that clients are waiting for, either as reported or as inferred from ended tasks
+//! and declines.
 
 use std::sync::Arc;
 
@@ -12,10 +13,10 @@ use super::slab::Slot;
 use super::sums::{Kind, Kinds, Ratio, Scalars, Totals, holds};
 use crate::{Amounts, Pending};
 
-/// The most sizes that are remembered of tasks that ended.
+/// The maximum number of ended task sizes remembered per client.
 const ENDED_MAX: usize = 4;
 
-/// The size of a task that waits.
+/// The size of a pending task.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct SizeInfo {
     pub(crate) amounts: Amounts,
@@ -23,10 +24,10 @@ pub(crate) struct SizeInfo {
     pub(crate) scalars: Box<Scalars>,
 }
 
-/// A size that several refer to.
+/// A shared task size.
 pub(crate) type Size = Arc<SizeInfo>;
 
-/// A size, as a framework states it.
+/// Builds a size from the amounts that a framework reported.
 pub(crate) fn stated(amounts: &Amounts, kinds: &mut Kinds) -> Size {
     let mut amounts = amounts.clone();
     amounts.retain(|_, amount| !amount.is_zero());
@@ -38,7 +39,7 @@ pub(crate) fn stated(amounts: &Amounts, kinds: &mut Kinds) -> Size {
     })
 }
 
-/// Tasks that wait, each size once with how many of it; those of no size wait for nothing.
+/// Groups pending tasks by size, with the count of each. Empty sizes and zero counts are dropped.
 pub(crate) fn pending(pending: &[Pending], kinds: &mut Kinds) -> Vec<(Size, u32)> {
     let mut sizes: Vec<(Size, u32)> = Vec::new();
     for Pending { bundle, count } in pending {
@@ -54,14 +55,14 @@ pub(crate) fn pending(pending: &[Pending], kinds: &mut Kinds) -> Vec<(Size, u32)
     sizes
 }
 
-/// What a client that says nothing tells by what it does.
+/// The task sizes inferred for a client that reports none.
 #[derive(Debug, Default)]
 pub(crate) struct Learned {
-    /// What its tasks gave back, the latest last; each size once.
+    /// The distinct sizes of its ended tasks, oldest first.
     ended: Vec<Size>,
-    /// Before any did: what to try next, twice what it declined.
+    /// The size to try next while no task has ended: twice what it declined.
     next: Option<Size>,
-    /// How often in a row it declined what had been kept for it.
+    /// The number of consecutive accumulations that it declined.
     pub(crate) vain: u32,
 }
 
@@ -70,7 +71,7 @@ impl Learned {
         self.ended.is_empty() && self.next.is_none()
     }
 
-    /// The smallest size that is too large for everything that the client declined lately.
+    /// The smallest ended task size that does not fit into any bundle the client recently declined.
     fn smallest(
         &self,
         now: Timestamp,
@@ -87,8 +88,8 @@ impl Learned {
 }
 
 impl Books {
-    /// What the client would start on the agent if it could, when more than comes free at once may
-    /// be kept for that.
+    /// The size of the task that the client would launch on the agent, if an accumulation may be
+    /// started for it.
     pub(crate) fn waits_for(&self, now: Timestamp, client: Slot, agent: Slot) -> Option<&Size> {
         let wants = self.clients[client].wants.as_ref()?;
         if wants.cooling_until.is_some_and(|until| now < until) {
@@ -117,7 +118,7 @@ impl Books {
         needs.filter(|size| fits(size) && (!tries || wants.kept.is_empty()))
     }
 
-    /// What a client that says nothing seems to need; `None`: nothing tells.
+    /// The inferred task size of a client that reports none. `None` if there is no evidence.
     pub(crate) fn seems_to_need<'a>(
         &'a self,
         now: Timestamp,
@@ -133,7 +134,7 @@ impl Books {
         }
     }
 
-    /// What takers in the role and below it say to wait, the one with the lowest share first.
+    /// The pending tasks reported by active clients in the role's subtree, lowest share first.
     pub(crate) fn said_to_wait(&self, role: &Role) -> Vec<Pending> {
         let Some(slot) = self.roles.find(role) else {
             return Vec::new();
@@ -164,7 +165,7 @@ impl Books {
         waiting
     }
 
-    /// A task of the client gave this back.
+    /// Learns a task size from the resources that an ended task released.
     pub(crate) fn learn_ended(&mut self, client: Slot, back: &Bundle) {
         let Some(wants) = &mut self.clients[client].wants else {
             return;
@@ -183,7 +184,8 @@ impl Books {
         self.list_waiting(client);
     }
 
-    /// The client declined something of the agent; `was_kept` for it.
+    /// Learns from a declined offer. `was_kept` is true if the offer was an accumulation for this
+    /// client.
     pub(crate) fn learn_declined(
         &mut self,
         now: Timestamp,
@@ -221,8 +223,8 @@ impl Books {
         self.list_waiting(client);
     }
 
-    /// The client used something of an offer of the agent. When that `was_kept` for it, it was
-    /// just enough for one task, and what the client holds there now tells the task's size.
+    /// Learns from a used offer. If `was_kept` is true, the offer fit just one task, so the
+    /// client's allocation on the agent gives the task's size.
     pub(crate) fn learn_used(&mut self, agent: Slot, client: Slot, was_kept: bool) {
         let held = self.agents[agent].held_by(client).cloned();
         let Some(wants) = &mut self.clients[client].wants else {
@@ -236,7 +238,7 @@ impl Books {
 }
 
 impl ClientState {
-    /// Whether it may wait for tasks of some size.
+    /// Whether the client may be waiting to launch tasks of a known size.
     pub(crate) fn may_wait(&self) -> bool {
         match (&self.demand, &self.pending) {
             (Some(asked), _) => asked.demand.hole && !asked.size.amounts.is_empty(),
@@ -253,7 +255,7 @@ fn size_of(scalars: &Scalars, kinds: &Kinds) -> Size {
     })
 }
 
-/// Twice as much of everything, but no more than half of a machine; `None`: it was as much already.
+/// Doubles every amount, capped at half of the machine. `None` if that is no increase.
 fn twice(declined: &Scalars, total: &Scalars) -> Option<Vec<(Kind, u128)>> {
     let half = |kind| super::sums::amount(total, kind) / 2;
     let next: Vec<(Kind, u128)> = declined

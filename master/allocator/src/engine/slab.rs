@@ -1,13 +1,13 @@
-//! Things in slots: small numbers that are given again when they are free.
+//! A slab: values stored under small integer slots that are reused once free.
 
 use std::ops::{Index, IndexMut};
 
-/// Where a thing is.
+/// The index of a value in a slab.
 pub(crate) type Slot = u32;
 
-/// Things by slot.
+/// Values by slot.
 ///
-/// Whoever keeps a slot keeps the thing alive: indexing a free slot is a bug of this crate.
+/// A stored slot must always refer to a live value: indexing a free slot is a bug in this crate.
 #[derive(Debug)]
 pub(crate) struct Slab<T> {
     things: Vec<Option<T>>,
@@ -24,7 +24,7 @@ impl<T> Default for Slab<T> {
 }
 
 impl<T> Slab<T> {
-    /// Puts a thing into a free slot.
+    /// Stores a value in a free slot.
     pub(crate) fn insert(&mut self, thing: T) -> Slot {
         if let Some(slot) = self.free.pop() {
             self.things[slot as usize] = Some(thing);
@@ -35,7 +35,7 @@ impl<T> Slab<T> {
         slot
     }
 
-    /// Takes a thing out.
+    /// Removes a value and frees its slot.
     pub(crate) fn remove(&mut self, slot: Slot) -> Option<T> {
         let thing = self.things.get_mut(slot as usize)?.take()?;
         self.free.push(slot);

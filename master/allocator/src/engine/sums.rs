@@ -1,7 +1,7 @@
 //! Sums of scalars, and exact ratios of them.
 //!
-//! Nothing here is rounded: two shares are compared by multiplying out, so that equal loads are
-//! equal and ties fall to names, on every machine alike.
+//! Nothing is rounded. Shares are compared by cross-multiplication, so equal loads compare equal
+//! and ties are broken by name, identically on every machine.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -10,16 +10,16 @@ use allotment_types::{Fixed, Name};
 
 use crate::{Amounts, Share};
 
-/// A dense number for the name of a scalar; a name keeps its number.
+/// A dense, stable index for the name of a scalar resource.
 pub(crate) type Kind = u32;
 
-/// Amounts of one bundle, by kind in ascending order, in thousandths.
+/// The amounts of one bundle in thousandths, sorted by kind.
 ///
-/// Wider than one lot's amount, so that no sum over lots or agents saturates and every addition
-/// can be taken back exactly.
+/// The type is wider than one lot's amount, so no sum over lots or agents saturates and every
+/// addition can be undone exactly.
 pub(crate) type Scalars = [(Kind, u128)];
 
-/// The numbers of names.
+/// The mapping between resource names and kinds.
 #[derive(Debug, Default)]
 pub(crate) struct Kinds {
     by_name: BTreeMap<Name, Kind>,
@@ -27,7 +27,7 @@ pub(crate) struct Kinds {
 }
 
 impl Kinds {
-    /// The number of `name`; given to it when it is new.
+    /// The kind of `name`, assigned on first use.
     pub(crate) fn number(&mut self, name: &Name) -> Kind {
         if let Some(kind) = self.by_name.get(name) {
             return *kind;
@@ -38,17 +38,17 @@ impl Kinds {
         kind
     }
 
-    /// The number of `name`, when it has one.
+    /// The kind of `name`, if it has one.
     pub(crate) fn find(&self, name: &Name) -> Option<Kind> {
         self.by_name.get(name).copied()
     }
 
-    /// The name behind a number.
+    /// The name of a kind.
     pub(crate) fn name(&self, kind: Kind) -> Option<&Name> {
         self.names.get(kind as usize)
     }
 
-    /// Amounts by number, ascending, without zeros.
+    /// Converts amounts by name to amounts by kind, in ascending order.
     pub(crate) fn numbered(&mut self, amounts: &Amounts) -> Vec<(Kind, u128)> {
         let mut numbered: Vec<(Kind, u128)> = amounts
             .iter()
@@ -58,7 +58,7 @@ impl Kinds {
         numbered
     }
 
-    /// Amounts by name, for the outside; what is more than an amount can say is cut.
+    /// Converts sums to public amounts by name, saturating those that are too large.
     pub(crate) fn named(&self, sums: &Scalars) -> Amounts {
         sums.iter()
             .filter(|(_, sum)| *sum > 0)
@@ -67,12 +67,12 @@ impl Kinds {
     }
 }
 
-/// An amount for the outside; what is more than it can say is cut.
+/// Converts a sum to a public amount, saturating if it is too large.
 pub(crate) fn fixed(sum: u128) -> Fixed {
     Fixed::from_thousandths(u64::try_from(sum).unwrap_or(u64::MAX))
 }
 
-/// What there is of `kind`.
+/// The amount of `kind`.
 pub(crate) fn amount(scalars: &Scalars, kind: Kind) -> u128 {
     scalars
         .iter()
@@ -98,7 +98,7 @@ impl Sums {
         }
     }
 
-    /// Takes away what was added before.
+    /// Subtracts amounts that were added earlier.
     pub(crate) fn subtract(&mut self, scalars: &Scalars) {
         for (hint, (kind, less)) in scalars.iter().enumerate() {
             let sum = self.entry(*kind, hint);
@@ -110,7 +110,7 @@ impl Sums {
         *self.entry(kind, 0) = sum;
     }
 
-    /// The sum of `kind`, which is likely to stand at `hint`: most sums are of the same kinds.
+    /// The sum for `kind`. It is probably at index `hint`, since most sums have the same kinds.
     fn entry(&mut self, kind: Kind, hint: usize) -> &mut u128 {
         let at = match self.find(kind, hint) {
             Ok(at) => at,
@@ -141,13 +141,13 @@ impl Sums {
         &self.0
     }
 
-    /// Nothing of any kind.
+    /// Whether every amount is zero.
     pub(crate) fn is_zero(&self) -> bool {
         self.0.iter().all(|(_, sum)| *sum == 0)
     }
 
-    /// The largest part of `totals` that this is, of kinds that count, divided by a weight; 0 of
-    /// nothing.
+    /// The dominant share: the largest fraction of `totals` over the kinds that count in shares,
+    /// divided by the weight. Zero for an empty sum.
     pub(crate) fn dominant(&self, totals: &Totals, weight: u64) -> Ratio {
         let mut dominant = Ratio::ZERO;
         for (hint, (kind, sum)) in self.0.iter().enumerate() {
@@ -164,7 +164,7 @@ impl Sums {
     }
 }
 
-/// What the whole cluster has.
+/// The cluster's total resources.
 #[derive(Debug, Default)]
 pub(crate) struct Totals {
     sums: Sums,
@@ -188,7 +188,7 @@ impl Totals {
         self.sums.get(kind)
     }
 
-    /// The total of a kind that counts in shares, and that is likely to stand at `hint`.
+    /// The total of a kind, if it counts in shares. It is probably at index `hint`.
     fn counted(&self, kind: Kind, hint: usize) -> Option<u128> {
         let total = self.sums.get_at(kind, hint);
         (total > 0 && !self.excluded.contains(&kind)).then_some(total)
@@ -198,19 +198,19 @@ impl Totals {
 /// `numerator / (denominator * weight)`, compared exactly.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Ratio {
-    /// Close to the value: settles most comparisons at once.
+    /// An approximation that settles most comparisons quickly.
     approximate: f64,
     weight: u64,
     numerator: u128,
     denominator: u128,
 }
 
-/// Beyond this part of the sum of two approximations neither can be wrong: each carries the error
-/// of five roundings of 2^-53.
+/// Two approximations order correctly if they differ by more than this fraction of their sum. Each
+/// carries the error of five roundings of 2^-53.
 const CERTAIN: f64 = 1e-14;
 
 impl Ratio {
-    /// Nothing of something.
+    /// The zero ratio.
     pub(crate) const ZERO: Self = Self {
         approximate: 0.0,
         numerator: 0,
@@ -243,7 +243,7 @@ impl Ratio {
         }
     }
 
-    /// For the outside, before weights.
+    /// Converts to a public, unweighted share.
     pub(crate) fn share(self) -> Share {
         let (mut numerator, mut denominator) = (self.numerator, self.denominator);
         while let (Err(_), _) | (_, Err(_)) = (u64::try_from(numerator), u64::try_from(denominator))
@@ -257,8 +257,8 @@ impl Ratio {
         }
     }
 
-    /// Numerator and weighted denominator, when products of two such are no overflow: nearly
-    /// always.
+    /// The numerator and weighted denominator, if they are small enough to cross-multiply without
+    /// overflow. They nearly always are.
     fn small(&self) -> Option<(u128, u128)> {
         let denominator = u64::try_from(self.denominator).ok()?;
         let numerator = u64::try_from(self.numerator).ok()?;
@@ -284,7 +284,7 @@ fn to_f64(n: u128) -> f64 {
     u64::try_from(n).map_or_else(|_| large_to_f64(n), |small| small as f64)
 }
 
-/// A call of its own, or every small number would be converted as a large one too.
+/// A separate function; if inlined, small numbers would take the slow conversion too.
 #[cold]
 #[inline(never)]
 #[expect(

@@ -1,4 +1,4 @@
-//! What others may know of the books.
+//! Read-only queries on the allocator's state.
 
 use allotment_types::{AgentId, FrameworkId, Resources, Role};
 

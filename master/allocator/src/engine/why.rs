@@ -1,4 +1,5 @@
-//! Why nothing was offered: the rules once more, told instead of acted upon.
+//! Explains why nothing was offered, by applying the eligibility rules again and reporting the
+//! result.
 
 use std::collections::BTreeMap;
 
@@ -15,11 +16,12 @@ use super::slab::Slot;
 use super::sums::{Kind, Ratio, amount, fixed};
 use crate::{AgentReport, Amounts, ClientReport, OfferEligibility, RoleReport, Room, Unoffered};
 
-/// How many frameworks a report on an agent names, and how many roles one on a role.
+/// The maximum number of frameworks listed in an agent report. The next constant limits the roles
+/// in a role report.
 const CLIENTS_NAMED: usize = 100;
 const ROLES_NAMED: usize = 10;
 
-/// How far a client got on an agent; the farthest reason is told.
+/// How many checks a client passed on an agent. The reason with the highest value is reported.
 type Farther = u8;
 
 impl Books {
@@ -77,7 +79,8 @@ impl Books {
         reasons
     }
 
-    /// Why the client was not offered the agent, how far it got, and what it lacks of a demand.
+    /// Explains one client on one agent. Returns how far it got, its demand shortfall if any, and
+    /// the reason.
     fn tell(
         &self,
         now: Timestamp,
@@ -160,7 +163,8 @@ impl Books {
         (farther, None, reason)
     }
 
-    /// The client may be granted something: somebody else comes first, or the next round.
+    /// Explains an eligible client: either another framework comes first, or the next round
+    /// decides.
     fn who_is_first(&self, case: &Case<'_>, offer: &Offer, policy: &impl Policy) -> Unoffered {
         let (agent, role) = (case.agent.id.clone(), case.role.clone());
         let until = |client: Slot, offer: &Offer| {
@@ -189,7 +193,7 @@ impl Books {
                 against,
             };
         }
-        // Two clients of one role are told apart by their own shares, others by those of roles.
+        // Clients in the same role are compared by their own shares, others by their roles' shares.
         let (share, their_share) = if other.role == case.client.role {
             let share = |client: &super::clients::Client| client.held.dominant(&self.totals, 1);
             (share(case.client).share(), share(other).share())
@@ -233,7 +237,7 @@ impl Books {
         }
     }
 
-    /// What limits leave of each name, at the role and above it.
+    /// The usage of every limit of the role and its ancestors.
     fn rooms(&self, role: Slot) -> Vec<Room> {
         let mut rooms = Vec::new();
         for at in self.roles.path(role) {
@@ -255,7 +259,8 @@ impl Books {
         rooms
     }
 
-    /// The guarantees for which most is kept of what is free here.
+    /// Explains a rejection by headroom, naming the scarcest resource and the role with the largest
+    /// unsatisfied guarantee.
     fn kept_headroom(&self, case: &Case<'_>) -> Unoffered {
         let agent = case.agent.id.clone();
         let free = case.agent.free.unreserved().iter();
@@ -297,7 +302,7 @@ impl Books {
         }
     }
 
-    /// The largest part of a bundle, of any name, that is not free.
+    /// The largest missing fraction of any resource in the bundle.
     fn lack(&self, case: &Case<'_>, bundle: &Amounts) -> Ratio {
         let free = self.kept_for_accumulation(case, &case.agent.free.resources);
         let parts = bundle.iter().map(|(name, amount)| {
@@ -308,7 +313,7 @@ impl Books {
         parts.max().unwrap_or(Ratio::ZERO)
     }
 
-    /// What one bundle lacks on the agent.
+    /// The amounts missing on the agent for one bundle.
     fn missing(&self, case: &Case<'_>, bundle: &Amounts) -> Amounts {
         let free = case
             .agent
@@ -327,7 +332,8 @@ impl Books {
     }
 }
 
-/// Nothing that is free is open to the client: most of it lacks a capability, or is reserved.
+/// Explains why the client may use none of the free lots: they are reserved for other roles or need
+/// a capability.
 fn closed(case: &Case<'_>) -> Unoffered {
     let agent = case.agent.id.clone();
     let free: &Resources = &case.agent.free.resources;
@@ -484,7 +490,7 @@ impl Books {
         })
     }
 
-    /// The first taker by share for whom `holds` says yes.
+    /// The first active client by share for which `holds` is true.
     pub(crate) fn first_by_share(&self, mut holds: impl FnMut(Slot) -> bool) -> Option<Slot> {
         if self.is_stale() {
             let takers = self.takers.ones().map(super::news::slot);

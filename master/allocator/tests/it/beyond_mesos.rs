@@ -1,5 +1,7 @@
-//! What Mesos' allocator has not: demands, stepping aside, placement. One fact each, played to the
-//! reference, too. What is kept until it fits has tests of its own in `kept.rs`.
+//! Features that Mesos' allocator does not have: demands, deprioritization and placement.
+//!
+//! Each test checks one fact and also runs against the reference allocator. Accumulations are
+//! tested in `accumulations.rs`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,7 +37,7 @@ fn a_demand_is_offered_whole_bundles_of_several_agents_and_then_nothing() {
         );
         c.agent("a4", "cpus:5; mem:4096");
         assert_eq!(c.offers(), [""; 0]);
-        // Without a demand it takes whatever its share brings.
+        // Without a demand it is offered resources by share.
         c.module.set_demand(&f("f1"), &role("*"), None);
         assert_eq!(c.offers().len(), 4);
     });
@@ -49,7 +51,7 @@ fn where_no_bundle_fits_others_are_served() {
         c.agent("a1", "cpus:1; mem:4096");
         demands(c, "f1", "cpus:2", 1, false);
         assert_eq!(c.offers(), ["f2/* a1 cpus:1; mem:4096"]);
-        // The lowest ports, as many as the bundle counts.
+        // The lowest ports, as many as the bundle needs.
         c.agent("a2", "cpus:3; mem:4096; ports:[7-8, 3-4]");
         let demand = Demand {
             bundle: [("cpus", 1), ("ports", 1)]
@@ -69,7 +71,7 @@ fn where_no_bundle_fits_others_are_served() {
     });
 }
 
-/// Stepping aside alone: nothing is kept for anybody.
+/// Runs a scenario with accumulations disabled, to test deprioritization alone.
 fn scenario_of_declines(play: impl Fn(&mut Cluster)) {
     let settings = Settings {
         kept_percent: 0,
@@ -89,14 +91,14 @@ fn whoever_declines_three_times_in_a_row_comes_last_for_a_minute() {
             &[("busy", "*", "cpus:4; mem:4096")],
         );
         c.agent("a2", "cpus:1; mem:64");
-        // The lower share is asked first, and declines without a filter.
+        // The framework with the lower share gets the offer first and declines without a filter.
         for _ in 0..3 {
             let offer = c.only_offer();
             assert_eq!(offer.framework, f("idle"));
             c.decline(&offer, 0);
         }
         assert_eq!(c.offers(), ["busy/* a2 cpus:1; mem:64"]);
-        // Last, and not left out.
+        // It is served last, but not excluded.
         c.module.suppress(&f("busy"), &BTreeSet::new());
         c.ends("a2", "busy", "*", "cpus:1; mem:64");
         let offer = c.only_offer();
@@ -128,7 +130,7 @@ fn whoever_declines_fragments_steps_aside_from_fragments_alone() {
     scenario_of_declines(|c| {
         poor_declines_fragments(c);
         assert_eq!(c.offers(), ["rich/rich a1 cpus:1; mem:64"]);
-        // As much on another agent is no more.
+        // The same amount on another agent is not a larger offer.
         c.ends("a2", "rich", "rich", "cpus:1; mem:64");
         assert_eq!(c.offers(), ["rich/rich a2 cpus:1; mem:64"]);
     });
@@ -191,7 +193,7 @@ fn whoever_stepped_aside_is_first_again_when_it_uses_something_or_an_agent_comes
         let offer = c.only_offer();
         assert_eq!(offer.framework, f("busy"));
         c.rescind(&offer);
-        // It used an earlier offer after all.
+        // It uses an earlier offer after all.
         let mut nothing = grant_of(&offer);
         nothing.framework = f("idle");
         nothing.resources = res("");

@@ -1,5 +1,5 @@
-//! What one call of a module may do is bounded, and nothing is lost by that: it is counted in
-//! looks, never in time.
+//! The work of one call is bounded, and the bound loses no decisions. Work is counted in
+//! evaluations, never in time.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ fn bounded() -> Drf {
     })
 }
 
-/// A framework that no agent is right for.
+/// A framework whose constraints match no agent.
 fn picky() -> allotment_allocator::FrameworkSpec {
     let mut spec = in_roles(&["*"]);
     let nowhere = Constraint {
@@ -35,7 +35,8 @@ fn picky() -> allotment_allocator::FrameworkSpec {
     spec
 }
 
-/// A hundred agents and three hundred frameworks that must be considered on each of them in vain.
+/// A hundred agents and three hundred frameworks, each of which is evaluated on every agent without
+/// a match.
 fn crowd() -> Drf {
     let mut drf = bounded();
     for n in 0..AGENTS {
@@ -47,7 +48,7 @@ fn crowd() -> Drf {
     drf
 }
 
-/// Calls until the round is over; `each` may tell the module something in between.
+/// Calls `allocate` until the round completes. `each` may send the module inputs between calls.
 fn calls(drf: &mut Drf, now: Timestamp, mut each: impl FnMut(usize, &mut Drf)) -> Vec<Round> {
     let mut rounds = Vec::new();
     loop {
@@ -187,7 +188,7 @@ fn filters_that_end_at_one_instant_are_ended_call_by_call() {
     let later = Timestamp::from_secs(61);
     assert_eq!(drf.next_deadline(), Some(later));
     let rounds = calls(&mut drf, later, |_, _| {});
-    // Half of a call's looks go to filters, and there are 5,000 of them.
+    // Filters may use half of each call's budget, and there are 5,000 of them.
     assert!(rounds.len() >= 10, "{} calls", rounds.len());
     assert!(rounds.iter().all(|round| round.looks <= LOOKS + 51));
     let offers = rounds.iter().map(|round| round.allocations.len());

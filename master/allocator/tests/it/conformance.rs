@@ -1,17 +1,18 @@
-//! The suite itself: the shipped modules and the reference pass it, and each law can be broken.
+//! Tests of the conformance suite: the built-in modules and the reference pass it, and it detects a
+//! violation of each invariant.
 
 use crate::support::broken::{Broken, Fault};
 use crate::support::reference::Reference;
 use allotment_allocator::conformance::{self, Effort};
 use allotment_allocator::{Modules, Settings};
 
-/// The module of this name with this placement.
+/// Runs the suite on the named module with this placement.
 fn shipped(name: &str, placement: &str) {
     let config = serde_json::json!({ "placement": placement, "seed": 3 });
     passes(name, &config);
 }
 
-/// The same when a call does next to nothing, so that facts come in the middle of rounds.
+/// Runs the suite with a tiny budget per call, so that inputs arrive in the middle of rounds.
 fn shipped_in_pieces(name: &str, looks: u64) {
     let config = serde_json::json!({ "round_looks": looks });
     passes(name, &config);

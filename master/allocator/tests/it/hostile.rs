@@ -1,5 +1,5 @@
-//! What must not hurt: huge amounts, shredded ports, masses of roles, extreme weights, frameworks
-//! that come and go. Nothing here measures time; where a bound is about work, work is counted.
+//! Extreme inputs: huge amounts, fragmented ports, very many roles, extreme weights and flapping
+//! frameworks. These tests count work and never measure time.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,13 +28,13 @@ fn agent_of(total: Resources) -> allotment_allocator::AgentSpec {
     }
 }
 
-/// Names each of which comes between the first and the one before it: `m`, `n`, `mn`, `mmn`, …
+/// Names that each sort between the first and the previous one: `m`, `n`, `mn`, `mmn`, …
 fn crowded() -> Vec<String> {
     let between = (0..100).map(|at| format!("{}n", "m".repeat(at)));
     std::iter::once("m".to_owned()).chain(between).collect()
 }
 
-/// As many agents, and a round that found nobody: from here on nothing is ordered anew for them.
+/// Adds `n` agents and runs an empty round, so that they cause no further full sort.
 fn ordered_agents(c: &mut Cluster, n: usize) {
     for n in 0..n {
         c.agent(&format!("a{n:03}"), "cpus:4");
@@ -60,8 +60,8 @@ fn frameworks_that_crowd_between_two_others_are_all_served_and_in_their_order() 
 #[test]
 fn roles_that_crowd_between_two_others_are_all_served_and_in_their_order() {
     scenario(|c| {
-        // The role above has clients itself: its virtual leaf `.` is before most, and behind a
-        // name that begins with a plus.
+        // The parent role has its own clients. Its virtual leaf `.` sorts before most names, but
+        // after one that starts with a plus.
         let mut names = crowded();
         names.extend([".".to_owned(), "+1".to_owned()]);
         ordered_agents(c, names.len());
@@ -106,7 +106,7 @@ fn agents_with_more_than_any_sum_can_hold_are_shared_out_all_the_same() {
         for n in 0..4 {
             assert_conserved(&*c.module, &a(&format!("a{n}")), &huge(u64::MAX));
         }
-        // The first tie falls to `x`; then `y` is next; from then on `y` with the smallest weight
+        // The first tie goes to `x`, and `y` is next. From then on `y`, with the smallest weight,
         // has by far the larger share.
         assert_eq!(c.agents_of(&["f1", "f2"], 4), [3, 1]);
         for offer in &offers {
@@ -136,7 +136,7 @@ fn an_agent_that_comes_back_smaller_than_what_runs_on_it_holds_no_more_than_it_h
             ]
         );
         assert!(c.module.free(&a("a1")).is_empty());
-        // What it once had cannot come back.
+        // Resources that the agent no longer has cannot be recovered.
         c.ends("a1", "f1", "*", "cpus:16; mem:16384; disk:5");
         assert_eq!(c.module.free(&a("a1")), res("cpus:8; mem:1024"));
         c.agent("a1", "");
@@ -172,7 +172,7 @@ fn ten_thousand_fragments_of_ports_are_offered_declined_and_filtered_exactly() {
         (decline(&mut drf), decline(&mut drf), decline(&mut drf)),
         (20, 20, 0)
     );
-    // One fragment that comes free makes the bundle larger than what was declined without it.
+    // Freeing one more fragment makes the bundle larger than the declined one.
     drf.suppress(&f("f2"), &BTreeSet::new());
     let used = Grant {
         resources: Resources::EMPTY.with_ranges(Name::PORTS, Ranges::new([(1, 1)])),
@@ -206,7 +206,7 @@ fn a_million_roles_come_and_go_and_leave_nothing_behind() {
     let offers = drf.allocate(NOW).allocations;
     assert_eq!(lines(&offers), ["f1/r999/s0 a1 cpus:4; mem:4096"]);
     drf.recover(NOW, &a("a1"), &grant_of(&offers[0]), Recovery::Rescinded);
-    // The counts of the roles that it left are gone: they come back as new ones.
+    // The grant counts of the roles it left were dropped, so they start from zero.
     drf.add_framework(&f("f1"), in_roles(&["r0/s0", "r999/s0"]));
     let offers = drf.allocate(NOW).allocations;
     assert_eq!(lines(&offers), ["f1/r0/s0 a1 cpus:4; mem:4096"]);
@@ -257,7 +257,7 @@ fn a_guarantee_beyond_the_cluster_takes_what_is_free_and_no_more() {
         c.framework("f2", &["modest"]);
         c.agent("a1", "cpus:4; mem:4096");
         assert_eq!(c.offers(), ["f1/greedier/still a1 cpus:4; mem:4096"]);
-        // What nobody may take is kept, and what nobody was promised is not.
+        // Guaranteed resources are held back even if the role takes no offers. The rest is offered.
         c.module.suppress(&f("f1"), &BTreeSet::new());
         c.agent("a2", "cpus:4; mem:4096");
         assert_eq!(c.offers(), ["f2/modest a2 mem:4096"]);
@@ -279,7 +279,7 @@ fn a_demand_that_no_cluster_can_meet_costs_no_more_than_one_that_fits() {
             .set_demand(&f("f1"), &role("*"), Some(endless(u64::MAX)));
         assert_eq!(c.offers(), ["f2/* a1 cpus:4; mem:4096"]);
         assert_eq!(c.module.holes(), [], "it would fit nowhere");
-        // A bundle of a thousandth of a core, more often than there are thousandths.
+        // A bundle of a thousandth of a core, with a count larger than the cluster can hold.
         c.module.set_demand(&f("f1"), &role("*"), Some(endless(1)));
         c.ends("a1", "f2", "*", "cpus:4");
         assert_eq!(c.offers(), ["f1/* a1 cpus:4"]);

@@ -1,5 +1,7 @@
-//! What comes free is kept for those who have less than others, until their tasks fit. One fact
-//! each, played to the reference, too.
+//! Accumulations: freed resources are set aside for clients with a lower share until their tasks
+//! fit.
+//!
+//! Each test checks one fact and also runs against the reference allocator.
 
 use std::time::Duration;
 
@@ -10,7 +12,7 @@ use allotment_allocator::{
 };
 use allotment_types::{Role, Timestamp};
 
-/// Says that `framework`, in the role of its name, would start `count` tasks of each size.
+/// Reports `count` pending tasks of each size for `framework`, in the role of the same name.
 fn pending(c: &mut Cluster, framework: &str, sizes: &[(&str, u32)]) {
     let tasks = sizes.iter().map(|(bundle, count)| Pending {
         bundle: amounts(bundle),
@@ -20,8 +22,8 @@ fn pending(c: &mut Cluster, framework: &str, sizes: &[(&str, u32)]) {
         .set_pending(&f(framework), &role(framework), Some(tasks.collect()));
 }
 
-/// Ten machines of 8 cores, all of them in use by tasks of `small`; `large` comes, holds nothing and
-/// takes no single cores.
+/// Ten 8-core machines, filled by tasks of `small`. Then `large` subscribes, with no allocations
+/// and a minimum above one core.
 fn full(c: &mut Cluster) {
     full_with(c, Some(vec![amounts("cpus:2")]));
 }
@@ -51,7 +53,7 @@ fn ends(c: &mut Cluster, agent: &str) {
     c.ends(agent, "small", "small", "cpus:1; mem:100");
 }
 
-/// `agent framework bundle` of everything that is kept.
+/// Lists all accumulations as `agent framework bundle`.
 fn kept(c: &Cluster) -> Vec<String> {
     let mut kept = c.module.holes();
     kept.sort_by(|a, b| a.agent.cmp(&b.agent));
@@ -91,7 +93,7 @@ fn nothing_is_kept_for_whoever_would_have_more_than_the_others_with_it() {
             ends(c, &format!("a{n}"));
             c.round();
         }
-        // 80 cores, of which `small` still has 70; ten times 4 are promised.
+        // Of 80 cores `small` still has 70, and ten accumulations of 4 are in progress.
         assert_eq!(kept(c).len(), 10);
         pending(c, "large", &[("cpus:8; mem:100", 100)]);
         assert_eq!(kept(c), [""; 0], "those were for other tasks");
@@ -100,7 +102,8 @@ fn nothing_is_kept_for_whoever_would_have_more_than_the_others_with_it() {
             ends(c, &format!("a{n}"));
             c.round();
         }
-        // `small` counts as having a fifth of at most 79 cores: one task of 8 is less, two are more.
+        // The weighted share of `small` is a fifth of at most 79 cores: more than one task of 8,
+        // less than two.
         assert_eq!(kept(c).len(), 1);
     });
 }
@@ -129,7 +132,7 @@ fn no_more_is_promised_than_the_operator_allows() {
 fn a_task_is_kept_its_place_where_others_with_more_are_about_to_leave() {
     scenario(|c| {
         full(c);
-        // On this one a task of `large` itself is in the way.
+        // On this agent, a task of `large` itself occupies the space.
         let used = [
             ("large", "large", "cpus:7; mem:700"),
             ("small", "small", "cpus:1; mem:100"),
@@ -190,7 +193,7 @@ fn the_first_of_several_sizes_that_fits_is_kept() {
             c.round();
         }
         assert_eq!(kept(c), ["a1 large 4", "a2 large 2"]);
-        // The smaller one was started elsewhere meanwhile.
+        // The smaller task has been launched elsewhere in the meantime.
         pending(c, "large", &[("cpus:4; mem:100", 1)]);
         assert_eq!(c.offers(), ["small/small a2 cpus:1; mem:100"]);
         assert_eq!(kept(c), ["a1 large 4"]);
@@ -229,7 +232,7 @@ fn whoever_says_nothing_is_kept_what_its_tasks_gave_back() {
         c.ends("b", "large", "large", "cpus:4; mem:400");
         assert_eq!(c.only_offer().framework, f("large"));
         ends(c, "a1");
-        // A core is offered to whoever has less, and declined.
+        // A core is offered to the framework with the lower share, which declines it.
         let fragment = c.only_offer();
         assert_eq!(fragment.framework, f("large"));
         c.decline(&fragment, 5);
@@ -258,7 +261,7 @@ fn whoever_never_ran_anything_is_kept_twice_what_it_declined_up_to_half_a_machin
         let half = c.only_offer();
         assert_eq!(half.framework, f("large"));
         c.decline(&half, 5);
-        // That was its last chance for ten minutes.
+        // It gets no further accumulation for ten minutes.
         let offer = c.only_offer();
         assert_eq!(offer.framework, f("small"));
         c.later(599);
@@ -288,7 +291,7 @@ fn whoever_declines_what_was_kept_for_it_goes_without_for_a_while() {
             used_some: false,
         };
         c.module.recover(c.now, &a("a1"), &granted, declined);
-        // What is kept elsewhere is for nobody, either.
+        // Its accumulations on other agents end too.
         assert_eq!(c.offers().len(), 2);
         assert_eq!(kept(c), [""; 0]);
         c.later(599);

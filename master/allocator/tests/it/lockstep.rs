@@ -1,7 +1,7 @@
-//! The module decides every history as the slow reference decides it.
+//! Differential tests: the module must decide every history as the slow reference does.
 //!
-//! A million facts are played in each run, a quarter to each placement policy. A failure prints
-//! the seed and the shortest history that still shows it.
+//! Each run replays a million inputs, a quarter for each placement policy. A failure prints the
+//! seed and the shortest history that reproduces it.
 
 use crate::support::lockstep::play;
 use allotment_allocator::conformance::history::Step;
@@ -10,11 +10,11 @@ use allotment_allocator::{Placement, Settings};
 use fastrand::Rng;
 use proptest::prelude::*;
 
-/// Facts that each placement policy is told.
+/// The number of inputs for each placement policy.
 const FACTS: u64 = 250_000;
 
-/// Long enough for holes, asides and filters to begin and end, and short enough to begin anew
-/// with other agents often.
+/// Long enough for accumulations, deprioritizations and filters to start and end, and short enough
+/// to restart often with different agents.
 const STEPS: usize = 300;
 
 fn settings(placement: Placement) -> Settings {
@@ -31,7 +31,8 @@ fn settings(placement: Placement) -> Settings {
     }
 }
 
-/// Plays histories until so many facts were told; says how many calls went on with a round.
+/// Replays histories until `facts` inputs were sent. Returns the number of calls that continued an
+/// unfinished round.
 fn play_many(settings: &Settings, first_seed: u64, facts: u64) -> u64 {
     let (mut told, mut calls) = (0, 0);
     for seed in first_seed.. {
@@ -80,7 +81,7 @@ fn histories_with_agents_by_lot_are_decided_as_the_reference_decides_them() {
     play_many(&settings(Placement::Random), 4_000_000, FACTS);
 }
 
-/// What a round decides does not depend on how many calls it takes.
+/// The result of a round does not depend on how many calls it takes.
 #[test]
 #[ignore = "slow"]
 fn a_round_in_pieces_decides_what_it_decides_at_once() {

@@ -114,7 +114,7 @@ fn a_bigger_bundle_passes_the_filter_and_a_smaller_one_does_not() {
     drf.recover(at(2), &a("a1"), &half, declined(None));
     let whole = drf.allocate(at(2)).allocations;
     assert_eq!(lines(&whole), ["f1/* a1 cpus:4; mem:4096"]);
-    // It uses two cores; what it gives back is smaller than what it declined.
+    // It uses two cores. The remainder is smaller than what it declined.
     let rest = Grant {
         resources: res("cpus:2; mem:4096"),
         ..grant_of(&whole[0])
@@ -126,7 +126,7 @@ fn a_bigger_bundle_passes_the_filter_and_a_smaller_one_does_not() {
 #[test]
 fn a_refusal_of_zero_seconds_sets_no_filter() {
     let mut drf = two_frameworks();
-    // Nobody is kept from it; who was asked less often comes first.
+    // No filter applies, so the framework with fewer offers so far comes first.
     for next in ["f1", "f2", "f1", "f2"] {
         let offered = decline_all(&mut drf, at(0), Some(Duration::ZERO));
         assert_eq!(offered, [format!("{next}/* a1 cpus:4; mem:4096")]);

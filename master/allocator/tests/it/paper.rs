@@ -1,7 +1,7 @@
-//! The DRF paper's examples (Ghodsi et al., NSDI 2011), replayed.
+//! Replays the examples of the DRF paper (Ghodsi et al., NSDI 2011).
 //!
-//! The paper's scheduler gives one task's worth at a time. Here each framework takes one task out
-//! of whatever it is offered and gives the rest back, or declines for good when no task fits.
+//! The paper's scheduler allocates one task at a time. Here each framework takes one task from each
+//! offer and returns the rest, or declines permanently when no task fits.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const FOREVER: Option<Duration> = Some(Duration::MAX);
 /// tasks each user runs.
 fn fill(machines: &[&str], demands: &[&str], weights: &[u64]) -> Vec<usize> {
     let mut drf = Drf::new(Settings {
-        // The paper knows nothing of places that are kept until tasks end.
+        // The paper has no accumulations.
         kept_percent: 0,
         ..Settings::default()
     });
@@ -37,8 +37,8 @@ fn fill(machines: &[&str], demands: &[&str], weights: &[u64]) -> Vec<usize> {
         if offers.is_empty() {
             break;
         }
-        // The shares must be true when the next machine is looked at, so only the first offer of
-        // a round is used and the others come back.
+        // Shares must be accurate when the next machine is considered, so only the first offer of a
+        // round is used and the others are returned.
         for (i, offer) in offers.iter().enumerate() {
             let user: usize = offer.framework.as_str()[1..]
                 .parse()

@@ -1,4 +1,4 @@
-//! Every no has a reason with numbers, and roles and agents can tell how they stand.
+//! Every refusal has a reason with numbers, and roles and agents can report their state.
 
 use crate::support::{a, f, idle, in_roles, lines, role};
 use allotment_allocator::{
@@ -185,6 +185,7 @@ fn chance_follows_weights_and_its_seed() {
     let first = play(1);
     assert_eq!(first, play(1), "the seed decides");
     assert_ne!(first, play(2));
-    // Nine of ten on average; thirty lots of two hundred off is beyond all chance.
+    // The mean is nine in ten. Being off by thirty draws out of two hundred is statistically
+    // impossible.
     assert!((150..=199).contains(&heavy(&first)), "{}", heavy(&first));
 }

@@ -1,4 +1,5 @@
-//! What committed entries and snapshots do: changes of the members here, the rest outside.
+//! Applies committed entries and snapshots. Membership changes are handled here, and the rest by
+//! the application.
 
 use super::*;
 use raft::eraftpb::{ConfChange, ConfChangeType, EntryType, SnapshotMetadata};
@@ -43,8 +44,8 @@ impl Member {
                 Err(error) => return self.fail(MemberError::Raft(error.to_string()), out),
             }
             if self.leading.is_some() && alone != self.is_alone() {
-                // Whoever was alone needed nobody's word; the others cannot decide anything
-                // without it before they have heard from it as its followers.
+                // A sole voter needed no acknowledgements. The new voters cannot form a quorum
+                // without it before they have received its messages as followers.
                 let until = if alone {
                     self.lease.beginning(now)
                 } else {
@@ -58,7 +59,7 @@ impl Member {
         out.push(Effect::Members);
     }
 
-    /// The state of a snapshot becomes ours.
+    /// Replaces this member's state with that of a snapshot.
     pub(super) fn restore(&mut self, snapshot: &Snapshot, out: &mut Vec<Effect>) {
         let meta = snapshot.get_metadata();
         let index = meta.index;
@@ -80,10 +81,12 @@ impl Member {
         out.push(Effect::Members);
     }
 
-    /// Asks for a snapshot when the log has grown long, or somebody is too far behind for it.
+    /// Requests a snapshot when the log has grown long, or when a member is too far behind to catch
+    /// up from it.
     pub(super) fn want_snapshot(&mut self, out: &mut Vec<Effect>) {
         let wanted = self.node.store().take_wanted();
-        // Writing as much again as there is keeps the cost a constant factor.
+        // Waiting until the log is large relative to the snapshot keeps the cost to a constant
+        // factor.
         let long = self.config.compact_bytes.max(self.snapshot_bytes * 2);
         let is_long = self.node.store().bytes() > long + self.config.keep_bytes
             && self.applied > self.snapshot_index;
@@ -100,13 +103,14 @@ impl Member {
     }
 
     pub(super) fn on_snapshot_made(&mut self, data: Bytes, out: &mut Vec<Effect>) {
-        // A snapshot from the leader may have overtaken it.
+        // A snapshot from the leader may have superseded it.
         let Some((index, term, voters, members)) = self.making.take() else {
             return;
         };
         let snapshot = snapshot_of(index, term, voters, &members, data, Vec::new());
-        // What is committed may be shown to members that lag before it is on our own disk. One
-        // that was made before a change of the members does not know whoever needs it.
+        // Committed state may be sent to lagging members before it is on the local disk. A snapshot
+        // from before a membership change is not offered: it does not list the member that needs
+        // it.
         if *snapshot.get_metadata().get_conf_state() == self.voters {
             self.node.mut_store().offer_snapshot(Some(snapshot.clone()));
             self.offered = self.ticks;
@@ -120,7 +124,7 @@ impl Member {
             snapshot: Some((snapshot.clone(), state, after)),
             ..Write::default()
         };
-        // Nothing of raft-rs waits for it.
+        // Nothing in raft-rs waits for this write.
         let ready = self.outstanding.back().map_or(0, |last| last.ready);
         self.hold(write, ready, Vec::new(), None, Some(snapshot), out);
     }
@@ -153,7 +157,7 @@ pub(super) fn snapshot_of(
     snapshot
 }
 
-/// raft-rs' form of a change; `None`: the voters stay.
+/// Converts a change to the form of raft-rs. `None` if the voters do not change.
 pub(super) fn conf_change(change: &Change) -> Option<ConfChange> {
     let (kind, id) = match change {
         Change::Add { id, .. } => (ConfChangeType::AddLearnerNode, *id),

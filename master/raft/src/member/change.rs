@@ -1,17 +1,17 @@
-//! Changes of the members: which are sensible now, and how they are proposed.
+//! Validates and proposes membership changes.
 
 use super::apply::conf_change;
 use super::*;
 use crate::members::ChangeError;
 
-/// How many entries a learner may lack when it becomes a voter.
+/// The maximum number of entries by which a learner may lag when it becomes a voter.
 const LAG_MAX: u64 = 1000;
 
 impl Member {
-    /// Proposes a change; [`Effect::Members`] tells when it has happened.
+    /// Proposes a change. [`Effect::Members`] reports when it has taken effect.
     ///
     /// # Errors
-    /// [`ChangeError`] when it makes no sense now.
+    /// [`ChangeError`] if the change is not possible now.
     pub fn change(&mut self, now: Timestamp, change: &Change) -> Result<Vec<Effect>, ChangeError> {
         self.check(change)?;
         let context = change.to_wire().encode_to_vec();
@@ -59,7 +59,7 @@ impl Member {
         Ok(())
     }
 
-    /// The voters that are left must be able to decide, or the group stands still for ever.
+    /// The remaining voters must form a quorum, or the group is stuck forever.
     fn check_removal(&self, id: u64) -> Result<(), ChangeError> {
         if !self.voters.voters.contains(&id) {
             return Ok(());
@@ -89,7 +89,7 @@ impl Member {
         id == self.config.id || progress.is_some_and(|progress| progress.recent_active)
     }
 
-    /// A learner that has caught up becomes a voter.
+    /// Promotes a learner that has caught up.
     pub(super) fn promote_learners(&mut self) {
         if self.node.raft.has_pending_conf() {
             return;
@@ -103,7 +103,7 @@ impl Member {
             let change = Change::Promote(*id);
             let context = change.to_wire().encode_to_vec();
             if let Some(for_raft) = conf_change(&change) {
-                // Refused while leadership changes hands; the next leader does it.
+                // Rejected during a leadership transfer. The next leader promotes it.
                 let _ = self.node.propose_conf_change(context, for_raft);
             }
         }

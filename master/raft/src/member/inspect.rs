@@ -1,43 +1,43 @@
-//! What others may know of a member, and the state a group begins with.
+//! A member's status, backups, and the initial state of a group.
 
 use super::apply::snapshot_of;
 use super::*;
 use crate::members::MemberInfo;
 use crate::store::{self, First};
 
-/// What a member is in its group.
+/// A member's role in its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// It decides.
+    /// The elected leader.
     Leader,
-    /// It votes.
+    /// A voter that follows the leader.
     Follower,
-    /// It seeks votes.
+    /// A voter that requests votes.
     Candidate,
-    /// It listens.
+    /// A member that replicates the log but does not vote.
     Learner,
 }
 
-/// How a member is doing.
+/// The status of a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Standing {
-    /// What it is.
+    /// Its role.
     pub role: Role,
-    /// In which term.
+    /// Its current term.
     pub term: u64,
-    /// Who leads, if anybody does.
+    /// The leader, if there is one.
     pub leader: Option<u64>,
     /// The last entry that is committed here.
     pub committed: u64,
     /// The last entry in the log.
     pub last: u64,
-    /// All members, by number.
+    /// All members, ordered by id.
     pub peers: Vec<Peer>,
 }
 
 impl Standing {
-    /// Whose turn it is first when the leader is lost: nobody's while nobody leads, or when
-    /// nobody else votes.
+    /// The voter whose election timeout expires first if the leader is lost. `None` without a
+    /// leader or another voter.
     pub fn successor(&self) -> Option<u64> {
         let leader = self.leader?;
         let voters: Vec<u64> = self
@@ -51,21 +51,21 @@ impl Standing {
     }
 }
 
-/// One member, seen by another.
+/// The status of one member as seen by another.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
-    /// Its number.
+    /// Its id.
     pub id: u64,
-    /// Where it is reached.
+    /// Its address.
     pub address: String,
-    /// It votes.
+    /// Whether it is a voter.
     pub voter: bool,
-    /// Known to the leader alone: its last entry, and whether it answered lately.
+    /// Known only to the leader: the member's last entry, and whether it responded recently.
     pub progress: Option<(u64, bool)>,
 }
 
 impl Member {
-    /// How this member is doing.
+    /// The status of this member.
     pub fn standing(&self) -> Standing {
         let raft = &self.node.raft;
         let leads = raft.state == StateRole::Leader;
@@ -94,17 +94,17 @@ impl Member {
         }
     }
 
-    /// Who belongs to the group, as of the last entry applied.
+    /// The membership as of the last entry applied.
     pub fn members(&self) -> &Members {
         &self.members
     }
 
-    /// Its own number.
+    /// This member's id.
     pub fn id(&self) -> u64 {
         self.config.id
     }
 
-    /// What a backup of the application's state as of now says beside it.
+    /// The Raft metadata for a backup of the application's current state.
     pub fn backup_frame(&self) -> BackupFrame {
         BackupFrame {
             index: self.applied,
@@ -115,7 +115,7 @@ impl Member {
     }
 }
 
-/// A backup that lacks the application's state.
+/// The Raft metadata of a backup, without the application's state.
 #[derive(Debug, Clone)]
 pub struct BackupFrame {
     index: u64,
@@ -125,7 +125,8 @@ pub struct BackupFrame {
 }
 
 impl BackupFrame {
-    /// The backup's bytes. `clusters`: the one that it is of, and those that this one succeeds.
+    /// Encodes the backup. `clusters` lists the cluster that it was taken from, and that cluster's
+    /// predecessors.
     pub fn seal(self, application: Bytes, clusters: Vec<String>) -> Vec<u8> {
         let snapshot = snapshot_of(
             self.index,
@@ -152,14 +153,15 @@ impl First {
             voters: vec![id],
             ..ConfState::default()
         };
-        // Entry 1 is this state, so that whoever joins needs a snapshot and learns the members.
+        // This state is entry 1, so that a joining member needs a snapshot and learns the
+        // membership from it.
         Self(snapshot_of(1, 1, voters, &members, application, Vec::new()))
     }
 
-    /// The application's state in a backup, and the clusters that it was sealed with.
+    /// Decodes a backup into the application's state and the clusters recorded in it.
     ///
     /// # Errors
-    /// What is wrong with the bytes.
+    /// A description of the defect in the bytes.
     pub fn of_backup(backup: Vec<u8>) -> Result<(Bytes, Vec<String>), store::SnapshotDecodeError> {
         let snapshot = store::decode_snapshot(backup)?;
         let state = allot::RaftState::decode(snapshot.data)?;

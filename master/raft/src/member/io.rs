@@ -1,4 +1,4 @@
-//! What a member is made of and told, and what it wants done.
+//! A member's configuration, inputs and effects.
 
 use std::time::Duration;
 
@@ -7,131 +7,131 @@ use allotment_types::Timestamp;
 use bytes::Bytes;
 use raft::eraftpb::{Entry, HardState, Snapshot};
 
-/// What a member must know of itself.
+/// The configuration of a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// Its number; not 0.
+    /// Its id. Must not be 0.
     pub id: u64,
     /// The unit of all timeouts.
     pub tick: Duration,
-    /// After how many ticks without a leader an election may begin; the real number is up to
-    /// twice that, by the seed. At least 5.
+    /// The number of ticks without a leader after which an election may begin. The actual timeout
+    /// is up to twice that, depending on the seed. At least 5.
     pub election_ticks: u32,
-    /// Of the election timeouts; members must have different ones.
+    /// The seed of the election timeouts. Each member must have a different one.
     pub seed: u64,
     /// A snapshot is made when the log holds this many bytes more than `keep_bytes`.
     pub compact_bytes: usize,
-    /// How much of the log is kept in memory below a snapshot, for members that lag a little.
+    /// How much of the log is kept in memory below a snapshot, for members that lag slightly.
     pub keep_bytes: usize,
 }
 
-/// A fact that arrives.
+/// An input of a member.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Input {
     /// Time has passed; see [`Member::next_deadline`](super::Member::next_deadline).
     Tick,
-    /// Another member said something; only from members that proved who they are.
+    /// A message from another member, which must have been authenticated.
     Message(Box<allot::RaftMessage>),
-    /// The leader's application wants an entry.
+    /// The leader's application proposes an entry.
     Propose(Bytes),
     /// [`Effect::Write`] of this number, and all before it, are durable.
     Persisted(u64),
     /// A message to this member did not arrive.
     Unreachable(u64),
-    /// What became of a snapshot that was sent.
+    /// The outcome of sending a snapshot.
     SnapshotSent {
-        /// To whom.
+        /// The recipient.
         to: u64,
-        /// It arrived.
+        /// Whether it arrived.
         delivered: bool,
     },
-    /// The application's state, as asked by [`Effect::MakeSnapshot`].
+    /// The application's state, as requested by [`Effect::MakeSnapshot`].
     SnapshotMade(Bytes),
-    /// Hand the leadership to another member, if there is one that could take it.
+    /// Transfer the leadership to another member, if one can take it.
     Resign,
 }
 
-/// What the edge is to do, in order.
+/// An action for the edge to perform, in order.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
-    /// Send to `message.to`; it may get lost.
+    /// Send the message to `message.to`. It may be lost.
     Send(Box<allot::RaftMessage>),
-    /// Make durable, then say [`Input::Persisted`].
+    /// Persist the write, then report [`Input::Persisted`].
     Write(Write),
-    /// An entry is committed: the application takes it in.
+    /// An entry is committed: the application applies it.
     Apply {
-        /// Its place in the log.
+        /// Its index in the log.
         index: u64,
-        /// What was proposed.
+        /// The proposed data.
         data: Bytes,
     },
-    /// The application's state becomes this one.
+    /// Replace the application's state with a snapshot.
     Restore {
-        /// Up to which entry.
+        /// The last entry that the snapshot covers.
         index: u64,
-        /// From [`Input::SnapshotMade`], here or elsewhere.
+        /// The data of an [`Input::SnapshotMade`] on this member or another.
         data: Bytes,
     },
-    /// The application's state as it is now is wanted; answer with [`Input::SnapshotMade`].
+    /// Snapshot the application's current state, and respond with [`Input::SnapshotMade`].
     MakeSnapshot,
-    /// This member leads and has applied everything that was committed before.
+    /// This member is the leader and has applied all previously committed entries.
     Lead {
-        /// In this term.
+        /// The term of the leadership.
         term: u64,
     },
-    /// This member does not lead, and drops what it proposed.
+    /// This member is not the leader, and drops its proposals.
     Follow {
-        /// In this term.
+        /// The current term.
         term: u64,
-        /// Whom, if anybody leads.
+        /// The leader, if there is one.
         leader: Option<u64>,
     },
-    /// Until when nobody else leads, on the clock of the inputs.
+    /// The time until which no other member can be the leader, on the clock of the inputs.
     Lease(Timestamp),
-    /// A proposal was dropped; whoever proposed must not wait for it.
+    /// A proposal was dropped. The proposer must not wait for it.
     Dropped,
-    /// The members changed.
+    /// The membership changed.
     Members,
-    /// A message made no sense; log it.
+    /// An invalid message was rejected. Log the reason.
     Refused(String),
-    /// The member takes no further part.
+    /// The member has failed and no longer participates.
     Failed(MemberError),
 }
 
 /// Records to make durable.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Write {
-    /// Counts up by one.
+    /// The sequence number of the write. It increases by one.
     pub number: u64,
     pub(crate) hard_state: Option<HardState>,
     pub(crate) entries: Vec<Entry>,
-    /// A snapshot, the state beside it, and the entries after it: all that is left of the log.
+    /// A snapshot, its hard state and the entries after it. Together they replace the log.
     pub(crate) snapshot: Option<(Snapshot, HardState, Vec<Entry>)>,
 }
 
-/// Why a member cannot go on.
+/// The reason why a member cannot continue.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MemberError {
-    /// Its disk was exchanged or rolled back.
+    /// Its disk was replaced or rolled back.
     #[error(
         "the log ends at entry {last}, but this master had already persisted entry {had}, so it \
          must not vote again; move its data directory aside and rejoin the cluster"
     )]
     LostEntries {
-        /// What is there.
+        /// The last entry in the local log.
         last: u64,
-        /// What the leader knows that it had.
+        /// The entry that the leader knows it had persisted.
         had: u64,
     },
-    /// Written by a later version.
+    /// An entry was written by a later version.
     #[error("cannot decode entry {index}: {what}; run the newer version again")]
     Entry {
-        /// Which.
+        /// The entry's index.
         index: u64,
-        /// Why.
+        /// The decoding error.
         what: String,
     },
-    /// raft-rs refused; a bug.
+    /// raft-rs returned an error, which indicates a bug.
     #[error("the replicated log is inconsistent: {0}")]
     Raft(String),
 }

@@ -1,4 +1,4 @@
-//! What waits for the disk: writes under way, and what depends on each.
+//! Writes in flight, and the actions that wait for each to become durable.
 
 use allotment_types::Timestamp;
 use raft::StateRole;
@@ -6,17 +6,17 @@ use raft::eraftpb::{Message, Snapshot};
 
 use super::{Effect, Member, Write, send};
 
-/// A write on its way to the disk.
+/// A write that is not durable yet.
 #[derive(Debug)]
 pub(super) struct Outstanding {
     write: u64,
-    /// raft-rs' number of the latest step that the write covers.
+    /// The number of the latest raft-rs `Ready` that the write covers.
     pub(super) ready: u64,
-    /// To send once it is durable.
+    /// The messages to send once the write is durable.
     messages: Vec<Message>,
-    /// A snapshot from the leader: the application gets it once it is durable.
+    /// A snapshot from the leader. The application receives it once it is durable.
     restore: Option<Snapshot>,
-    /// A snapshot of our own: the log is compacted once it is durable.
+    /// A local snapshot. The log is compacted once it is durable.
     pub(super) compact: Option<Snapshot>,
 }
 
@@ -44,8 +44,8 @@ impl Member {
         }
     }
 
-    /// A leader that was removed goes on for a moment, so that the others learn of it; what it
-    /// has on its own disk counts for nothing then, and raft-rs would panic.
+    /// Whether this member is a removed leader. It continues briefly, so that the others learn of
+    /// the removal. Its own disk no longer counts towards a quorum, and raft-rs would panic.
     pub(super) fn is_leaving(&self) -> bool {
         let raft = &self.node.raft;
         raft.state == StateRole::Leader && raft.prs().get(self.config.id).is_none()
@@ -57,7 +57,7 @@ impl Member {
         }
     }
 
-    /// Gives out what raft-rs has ready, until it has nothing more.
+    /// Emits the effects that raft-rs has ready, until there are no more.
     pub(super) fn drain(&mut self, now: Timestamp, out: &mut Vec<Effect>) {
         self.announce(now, out);
         while !self.failed && self.node.has_ready() {
@@ -73,7 +73,7 @@ impl Member {
             let mut write = Write::default();
             let snapshot = Some(ready.snapshot().clone()).filter(|s| !s.is_empty());
             let entries = ready.take_entries();
-            // Where the commit index alone moved there is nothing that a restart could not learn.
+            // A change of only the commit index needs no sync: a restarted member learns it again.
             if ready.must_sync() {
                 write.hard_state = Some(self.node.raft.hard_state());
             }
@@ -107,7 +107,7 @@ impl Member {
         self.want_snapshot(out);
     }
 
-    /// Holds back what depends on a write, or on the last one under way.
+    /// Holds back the actions that depend on a write, or on the last write in flight.
     pub(super) fn hold(
         &mut self,
         mut write: Write,

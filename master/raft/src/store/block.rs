@@ -1,8 +1,8 @@
-//! Blocks with checksums: what one group commit appends.
+//! Checksummed blocks. Each group commit appends one.
 //!
-//! `magic`, `length`, `number`, `checksum`, payload; all numbers little-endian. A block is appended
-//! only once the one before it is on the disk, so whatever is wrong before a good block is damage,
-//! and what is wrong at the very end may be a write that a crash tore.
+//! A block is `magic`, `length`, `number`, `checksum` and the payload, with all numbers
+//! little-endian. It is appended only once the previous block is on the disk. So a defect before a
+//! valid block is corruption, while a defect at the very end may be a write torn by a crash.
 
 use allotment_proto::allot;
 use bytes::Bytes;
@@ -10,10 +10,10 @@ use prost::Message as _;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"aBlk");
 const HEADER_LEN: usize = 20;
-/// What a disk writes whole.
+/// The unit that a disk writes atomically.
 const SECTOR_LEN: usize = 512;
 
-/// A block that a crash does not explain.
+/// Corruption that a crash does not explain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Damage {
     pub(super) offset: usize,
@@ -29,7 +29,7 @@ pub(super) fn encode(out: &mut Vec<u8>, number: u64, block: &allot::RaftBlock) {
     out.extend_from_slice(&number.to_le_bytes());
     out.extend_from_slice(&[0; 4]);
     out.reserve(len);
-    // A `Vec` grows as needed: the only error there is cannot happen.
+    // Encoding fails only for lack of space, and a `Vec` grows as needed.
     let _ = block.encode(out);
     let sum = checksum(number, out.get(at + HEADER_LEN..).unwrap_or_default());
     if let Some(place) = out.get_mut(at + 16..at + HEADER_LEN) {
@@ -62,7 +62,7 @@ fn header(bytes: &[u8]) -> Option<Header> {
     })
 }
 
-/// The payload of the block at `offset` when it is whole, and the block's number.
+/// The number and payload of the block at `offset`, if it is intact.
 fn whole(bytes: &Bytes, offset: usize) -> Option<(u64, Bytes)> {
     let header = header(bytes.get(offset..)?)?;
     let from = offset + HEADER_LEN;
@@ -72,7 +72,8 @@ fn whole(bytes: &Bytes, offset: usize) -> Option<(u64, Bytes)> {
         .then(|| (header.number, bytes.slice(from..end)))
 }
 
-/// Reads blocks 0, 1, … and says where they end; what follows was torn by a crash.
+/// Reads blocks 0, 1, … and returns them with their end offset. Any remaining bytes were torn by a
+/// crash.
 pub(super) fn scan(bytes: &Bytes) -> Result<(Vec<allot::RaftBlock>, usize), Damage> {
     let mut blocks = Vec::new();
     let mut offset = 0;
@@ -99,7 +100,7 @@ pub(super) fn scan(bytes: &Bytes) -> Result<(Vec<allot::RaftBlock>, usize), Dama
     Ok((blocks, offset))
 }
 
-/// Why what stands at `offset` cannot be a write that a crash tore; `None` when it can.
+/// Explains why the bytes at `offset` cannot be a torn write. `None` if they can be.
 fn damage(bytes: &Bytes, offset: usize) -> Option<String> {
     let mut later = offset + 1;
     while let Some(place) = find(bytes, later) {
@@ -115,12 +116,12 @@ fn damage(bytes: &Bytes, offset: usize) -> Option<String> {
         return None;
     }
     let end = match header(rest) {
-        // Cut short.
+        // The block is truncated.
         Some(header) if header.len > rest.len() - HEADER_LEN => return None,
         Some(header) => offset + HEADER_LEN + header.len,
         None => bytes.len(),
     };
-    // What a crash kept from the disk reads as zeros; a flipped bit leaves no such hole.
+    // A sector that a crash left unwritten reads as zeros. A flipped bit leaves no such hole.
     let mut sector = offset;
     while sector < end {
         let next = (sector / SECTOR_LEN + 1) * SECTOR_LEN;
@@ -133,7 +134,7 @@ fn damage(bytes: &Bytes, offset: usize) -> Option<String> {
     Some("checksum mismatch in a completely written block".to_owned())
 }
 
-/// Where the next block may begin.
+/// The next offset at which a block may begin.
 fn find(bytes: &[u8], from: usize) -> Option<usize> {
     let magic = MAGIC.to_le_bytes();
     let rest = bytes.get(from..)?;
@@ -196,7 +197,7 @@ mod tests {
             flipped[at] ^= 0x10;
             match count(flipped) {
                 Err(_) => {}
-                // In the length of the last block, which then looks cut short.
+                // The bit is in the length of the last block, which then looks truncated.
                 Ok(n) => assert!(n == 2 && (two + 4..two + 8).contains(&at), "byte {at}"),
             }
         }

@@ -1,4 +1,4 @@
-//! The few things a store does with files, so that a simulator can lose and tear them.
+//! The file operations of a store, behind a trait so that a simulator can lose and tear writes.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -7,46 +7,46 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// A folder of files. Nothing is durable before it is synced; creating is.
+/// A directory of files. Creating a file is durable. Appended bytes are durable only after a sync.
 pub trait Folder: std::fmt::Debug + Send {
-    /// The names in it.
+    /// Lists the file names.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     fn list(&mut self) -> io::Result<Vec<String>>;
-    /// A file's bytes.
+    /// Reads a whole file.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     fn read(&mut self, name: &str) -> io::Result<Vec<u8>>;
-    /// Makes a file with these bytes, durably: after a crash it is there whole, or not at all.
+    /// Creates a file atomically and durably: after a crash it is either complete or absent.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     fn create(&mut self, name: &str, bytes: &[u8]) -> io::Result<()>;
     /// Appends to a file.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     fn append(&mut self, name: &str, bytes: &[u8]) -> io::Result<()>;
-    /// Makes what was appended durable.
+    /// Makes the appended bytes durable.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     fn sync(&mut self, name: &str) -> io::Result<()>;
-    /// Cuts a file to `len` bytes, durably.
+    /// Truncates a file to `len` bytes, durably.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     fn truncate(&mut self, name: &str, len: usize) -> io::Result<()>;
-    /// Removes a file; a crash may bring it back.
+    /// Removes a file. It may reappear after a crash.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     fn remove(&mut self, name: &str) -> io::Result<()>;
 }
 
-/// A folder on a disk.
+/// A directory on a disk.
 #[derive(Debug)]
 pub struct DiskFolder {
     path: PathBuf,
@@ -54,10 +54,10 @@ pub struct DiskFolder {
 }
 
 impl DiskFolder {
-    /// Opens or makes the folder.
+    /// Opens the directory, and creates it if necessary.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     pub fn open(path: &Path) -> io::Result<Self> {
         std::fs::DirBuilder::new()
             .recursive(true)
@@ -132,7 +132,7 @@ impl Folder for DiskFolder {
     }
 }
 
-/// A folder in memory that can lose what was not synced. Clones share the files.
+/// An in-memory directory that can lose unsynced data. Clones share the files.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryFolder {
     shared: Arc<Mutex<Files>>,
@@ -140,9 +140,9 @@ pub struct MemoryFolder {
 
 #[derive(Debug, Default)]
 struct Files {
-    /// Bytes, and how many of them are synced.
+    /// Each file's bytes, and how many of them are synced.
     files: BTreeMap<String, (Vec<u8>, usize)>,
-    /// No sync succeeds any more.
+    /// Every sync fails.
     broken: bool,
 }
 
@@ -157,8 +157,8 @@ impl MemoryFolder {
         self.files().broken = true;
     }
 
-    /// What is left after a crash that kept `keep` of the bytes that were not synced, with a hole
-    /// of zeros in the middle of them when `torn`.
+    /// Simulates a crash that keeps `keep` of the unsynced bytes. With `torn`, a hole of zeros is
+    /// left in the middle of them.
     pub fn crash(&self, keep: usize, torn: bool) {
         let mut all = self.files();
         all.broken = false;
@@ -174,7 +174,7 @@ impl MemoryFolder {
         }
     }
 
-    /// Flips a bit, as an ageing disk does; whether there was such a byte.
+    /// Flips a bit, as an ageing disk does. Returns whether the byte exists.
     pub fn flip(&self, name: &str, at: usize) -> bool {
         let mut all = self.files();
         let byte = all.files.get_mut(name).and_then(|f| f.0.get_mut(at));

@@ -1,12 +1,13 @@
 //! The log and its snapshots on disk.
 //!
-//! `snapshot-N` holds the state up to entry N, `log-N` the hard state and the entries that follow.
-//! Writes that wait together become one block and one sync (group commit). A new snapshot begins a
-//! new pair; the old one goes once the new one is durable. So after a crash the pair with the
-//! greatest number counts, and only the last block of its log may be torn.
+//! `snapshot-N` holds the state up to entry N, and `log-N` the hard state and the entries that
+//! follow. Writes that wait together become one block and one sync (group commit). A new snapshot
+//! starts a new pair of files, and the old pair is removed once the new one is durable. So after a
+//! crash the pair with the greatest number is the valid one, and only the last block of its log may
+//! be torn.
 //!
-//! An own format rather than redb: 64 writes in flight cost one append and one sync here, and a
-//! simulator can tear a file of blocks. `master/benches/registry.rs` compares the two.
+//! This is a custom format rather than redb: 64 writes in flight cost one append and one sync here,
+//! and a simulator can tear a file of blocks. `master/benches/registry.rs` compares the two.
 
 mod block;
 mod folder;
@@ -39,31 +40,31 @@ pub enum SnapshotDecodeError {
     Content(#[from] wire::WireError),
 }
 
-/// Why the store cannot be used.
+/// The reason why the store cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// Reading or writing failed.
     #[error("cannot {what} the log file {file}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
-        /// Which file.
+        /// The file's name.
         file: String,
-        /// What the system said.
+        /// The operating system's error.
         #[source]
         source: io::Error,
     },
-    /// The bytes are not what was written. Serving from them would be guessing.
+    /// The bytes differ from those written, so it is unsafe to serve from them.
     #[error(
         "{file} is damaged at byte {offset}: {what}; if other masters are running, move the data \
          directory aside and rejoin the cluster, otherwise restore a backup"
     )]
     Damaged {
-        /// Which file.
+        /// The file's name.
         file: String,
-        /// Where.
+        /// The byte offset of the damage.
         offset: usize,
-        /// What was found.
+        /// A description of the damage.
         what: String,
     },
 }
@@ -76,7 +77,7 @@ fn io_error<'a>(what: &'static str, file: &'a str) -> impl FnOnce(io::Error) -> 
     }
 }
 
-/// What a store remembers.
+/// The state that a store recovered from disk.
 #[derive(Debug, Clone, Default)]
 pub struct Recovered {
     pub(crate) snapshot: Option<Snapshot>,
@@ -88,7 +89,7 @@ pub struct Recovered {
 #[derive(Debug)]
 pub struct Store {
     folder: Box<dyn Folder>,
-    /// The log in use.
+    /// The name of the current log file.
     log: String,
     blocks: u64,
     buffer: Vec<u8>,
@@ -108,10 +109,10 @@ fn index_of(name: &str, kind: &str) -> Option<u64> {
 }
 
 impl Store {
-    /// Opens the store in `folder` and reads it; `None` when it holds none yet.
+    /// Opens and reads the store in `folder`. Returns `None` if there is no store yet.
     ///
     /// # Errors
-    /// [`StoreError`]; nothing was changed then.
+    /// [`StoreError`]. Nothing was changed in that case.
     pub fn open(mut folder: Box<dyn Folder>) -> Result<Option<(Self, Recovered)>, StoreError> {
         let names = folder.list().map_err(io_error("list", "folder"))?;
         let newest = names.iter().filter_map(|name| index_of(name, "log-")).max();
@@ -147,8 +148,8 @@ impl Store {
         Ok(Some((store, recovered)))
     }
 
-    /// Begins a store. `first` is the state of a group's first member; a member that joins begins
-    /// with none and is sent one.
+    /// Creates a store. `first` is the state of a group's first member. A joining member starts
+    /// without one and receives a snapshot.
     ///
     /// # Errors
     /// [`StoreError::Io`].
@@ -178,8 +179,10 @@ impl Store {
         Ok((store, recovered))
     }
 
-    /// Makes all of `writes` durable, in order; blocks until the disk says so. After an error the
-    /// store must not be used any more: what is on the disk is known only to the next start.
+    /// Makes all of `writes` durable, in order, and blocks until they are synced.
+    ///
+    /// After an error the store must not be used again: only the next start can determine what is
+    /// on the disk.
     ///
     /// # Errors
     /// [`StoreError::Io`].
@@ -250,7 +253,7 @@ impl Store {
         self.tidy(&names)
     }
 
-    /// Removes what the log in use does not need.
+    /// Removes the files that the current log does not need.
     fn tidy(&mut self, names: &[String]) -> Result<(), StoreError> {
         let base = index_of(&self.log, "log-").unwrap_or_default();
         for name in names {
@@ -264,7 +267,7 @@ impl Store {
     }
 }
 
-/// The state that a group begins with.
+/// The initial state of a group.
 #[derive(Debug, Clone)]
 pub struct First(pub(crate) Snapshot);
 
@@ -312,13 +315,13 @@ fn recover(
     Ok(recovered)
 }
 
-/// A snapshot file's bytes: magic, checksum, message. Backups have the same format.
+/// Encodes a snapshot file: magic, checksum, message. Backups have the same format.
 pub(crate) fn encode_snapshot(snapshot: &Snapshot) -> Vec<u8> {
     let body = wire::snapshot_to_wire(snapshot);
     let mut bytes = Vec::with_capacity(SNAPSHOT_HEADER_LEN + body.encoded_len());
     bytes.extend_from_slice(SNAPSHOT_MAGIC);
     bytes.extend_from_slice(&[0; 4]);
-    // A `Vec` grows as needed: the only error there is cannot happen.
+    // Encoding fails only for lack of space, and a `Vec` grows as needed.
     let _ = body.encode(&mut bytes);
     let sum = crc32fast::hash(bytes.get(SNAPSHOT_HEADER_LEN..).unwrap_or_default());
     if let Some(place) = bytes.get_mut(8..SNAPSHOT_HEADER_LEN) {
@@ -327,10 +330,10 @@ pub(crate) fn encode_snapshot(snapshot: &Snapshot) -> Vec<u8> {
     bytes
 }
 
-/// Reads what [`encode_snapshot`] made.
+/// Decodes the output of [`encode_snapshot`].
 ///
 /// # Errors
-/// What is wrong with the bytes.
+/// A description of the defect in the bytes.
 pub(crate) fn decode_snapshot(bytes: Vec<u8>) -> Result<Snapshot, SnapshotDecodeError> {
     let bytes = bytes::Bytes::from(bytes);
     if bytes.get(..8) != Some(SNAPSHOT_MAGIC) {

@@ -1,4 +1,4 @@
-//! A night goes by: messages, disks and processes, and what becomes of them.
+//! Injects faults into messages, disks and processes.
 
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ impl Group {
             if self.chance(400) {
                 self.cut.clear();
             } else {
-                // One way now and then both ways.
+                // Cuts one direction, and sometimes both.
                 let (a, b) = (
                     self.draw_bytes(ids.len() as u64),
                     self.draw_bytes(ids.len() as u64),
@@ -77,7 +77,7 @@ impl Group {
             }
             let fresh = self.now.since(at) <= TICK / 10;
             if fresh && self.chance(300) {
-                // On its way for a while, and so behind others.
+                // Delayed, and so reordered behind other messages.
                 let delay = Duration::from_millis(self.draw(night.delay_max));
                 self.sent += 1;
                 self.network.insert((self.now + delay, self.sent), message);
@@ -89,7 +89,7 @@ impl Group {
                 self.network.insert((again, self.sent), message.clone());
             }
             if self.stopped.contains(&to) {
-                // Waits in its socket.
+                // The message waits in the recipient's socket.
                 self.sent += 1;
                 self.network.insert((self.now + TICK, self.sent), message);
             } else if self.running.contains_key(&to) {

@@ -1,4 +1,4 @@
-//! A group on virtual time, and what goes wrong in it.
+//! A Raft group on virtual time, with fault injection.
 
 mod faults;
 
@@ -15,7 +15,7 @@ use bytes::Bytes;
 const TICK: Duration = Duration::from_millis(50);
 const ELECTION_TICKS: u32 = 12;
 
-/// What may happen in a step of time, in chances of a thousand.
+/// The probability of each fault in one time step, per thousand.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Night {
     lose: u64,
@@ -26,7 +26,7 @@ pub(crate) struct Night {
     partition: u64,
     slow_disk: u64,
     resign: u64,
-    /// At its beginning everybody is back and reaches everybody.
+    /// At the start, all members are restored and all partitions heal.
     heals: bool,
 }
 
@@ -59,7 +59,7 @@ impl Night {
         }
     }
 
-    /// Whoever is cut off stays so.
+    /// Partitioned members stay partitioned.
     pub(crate) fn apart() -> Self {
         Self {
             heals: false,
@@ -88,16 +88,16 @@ pub(crate) struct Group {
     folders: BTreeMap<u64, MemoryFolder>,
     running: BTreeMap<u64, Process>,
     stopped: BTreeSet<u64>,
-    /// Wait for their time to come back.
+    /// The time at which each crashed or suspended member returns.
     absent_until: BTreeMap<u64, Timestamp>,
     network: BTreeMap<(Timestamp, u64), RaftMessage>,
     sent: u64,
     cut: BTreeSet<(u64, u64)>,
-    /// What became of snapshots of members that are stopped: from, to, delivered.
+    /// Snapshot outcomes not yet reported to suspended members: from, to, delivered.
     unheard: Vec<(u64, u64, bool)>,
     committed: BTreeMap<u64, Bytes>,
     acknowledged: BTreeSet<Bytes>,
-    /// Terms in which somebody led.
+    /// The terms that had a leader.
     led: BTreeSet<u64>,
     proposals: u64,
     trace: Vec<String>,
@@ -187,7 +187,7 @@ impl Group {
         self.perform(leader, effects.unwrap());
     }
 
-    /// The leader takes a member out of the group.
+    /// The leader removes a member from the group.
     pub(crate) fn remove(&mut self, id: u64) {
         let leader = self.leader().expect("somebody leads");
         let now = self.now;
@@ -196,7 +196,7 @@ impl Group {
         self.perform(leader, effects.unwrap());
     }
 
-    /// A member that was removed ends, and its disk is gone.
+    /// Stops a removed member and deletes its disk.
     pub(crate) fn leave(&mut self, id: u64) {
         self.crash(id, 0, false);
         self.folders.remove(&id);
@@ -230,7 +230,7 @@ impl Group {
         self.perform(id, effects);
     }
 
-    /// Kills a member; `keep` bytes of what it was writing are on its disk all the same.
+    /// Kills a member. `keep` bytes of its unfinished write reach the disk anyway.
     pub(crate) fn crash(&mut self, id: u64, keep: usize, torn: bool) {
         self.note(format!("{id} crashes"));
         let folder = self.folders[&id].clone();
@@ -258,7 +258,7 @@ impl Group {
         }
     }
 
-    /// The member starts again from an empty log under its old number.
+    /// Restarts the member with an empty log under its old id.
     pub(crate) fn lose_disk(&mut self, id: u64) {
         self.crash(id, 0, false);
         let folder = MemoryFolder::default();
@@ -267,7 +267,7 @@ impl Group {
         self.restart(id);
     }
 
-    /// Asks the leader to let another lead; what it says to them is held back.
+    /// Makes the leader transfer its leadership, and holds back the messages that it sends.
     pub(crate) fn resign(&mut self) -> Vec<RaftMessage> {
         let leader = self.leader().unwrap();
         let others = std::mem::take(&mut self.network);
@@ -277,14 +277,14 @@ impl Group {
             .collect()
     }
 
-    /// Nobody hears this member, nor it anybody.
+    /// Partitions this member from all others, in both directions.
     pub(crate) fn cut_off(&mut self, id: u64) {
         for other in self.folders.keys().copied().filter(|other| *other != id) {
             self.cut.extend([(id, other), (other, id)]);
         }
     }
 
-    /// What was held back arrives.
+    /// Delivers messages that were held back.
     pub(crate) fn arrives(&mut self, messages: Vec<RaftMessage>) {
         for message in messages {
             self.input(message.to, Input::Message(Box::new(message)));
@@ -300,7 +300,7 @@ impl Group {
         process.leading && process.lease.is_some_and(|until| self.now < until)
     }
 
-    /// Who leads with a lease.
+    /// The leader that holds a lease.
     pub(crate) fn leader(&self) -> Option<u64> {
         let mut all = self.running.keys().copied();
         all.find(|id| self.has_lease(*id) && !self.stopped.contains(id))
@@ -318,7 +318,7 @@ impl Group {
         self.acknowledged.len()
     }
 
-    /// Somebody who believes to lead proposes.
+    /// Proposes an entry on a member that considers itself the leader.
     pub(crate) fn propose_anywhere(&mut self) {
         let leading: Vec<u64> = self
             .running
@@ -370,7 +370,7 @@ impl Group {
                 Effect::Follow { .. } => {
                     let process = self.running.get_mut(&id).unwrap();
                     process.leading = false;
-                    // Not known to have happened: nothing is acknowledged.
+                    // The outcome is unknown, so nothing is acknowledged.
                     process.proposed.clear();
                 }
                 Effect::Lease(until) => {
@@ -416,7 +416,7 @@ impl Group {
         self.running.get_mut(&id).unwrap().applied = applied;
     }
 
-    /// Lets `ticks` of time pass.
+    /// Advances time by `ticks`.
     pub(crate) fn live(&mut self, night: Night, ticks: u32) {
         if night.heals {
             self.cut.clear();
@@ -454,7 +454,7 @@ impl Group {
         }
     }
 
-    /// Everybody runs, one leads, and all have applied everything.
+    /// Expects that all members run, one is the leader, and all have applied every entry.
     pub(crate) fn expect_agreement(&mut self) {
         for _ in 0..400 {
             if self.leader().is_some() && self.all_equal() {
@@ -479,7 +479,7 @@ impl Group {
         }
     }
 
-    /// For whoever must find out what went wrong.
+    /// Describes the group's state for a failure message.
     fn picture(&self) -> String {
         let members = self.running.iter().map(|(id, process)| {
             let standing = process.member.standing();

@@ -1,4 +1,4 @@
-//! One agent: its registration, its state, and what happens on it.
+//! One agent: its registration, connection state, tasks and offers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,16 +17,16 @@ use super::super::registry::{AgentRecord, Record};
 use super::executors::{Executor, ExecutorKey};
 use super::revocable::Revocable;
 
-/// An agent's life.
+/// An agent's connection state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in super::super) enum AgentState {
     /// It has a session.
     Registered { session: ConnId, since: Timestamp },
-    /// It lost its session and is unreachable at `until`.
+    /// It lost its session and becomes unreachable at `until`.
     Disconnected { since: Timestamp, until: Timestamp },
-    /// Known from the registry; not heard since this master started.
+    /// It was recovered from the registry and has not re-registered since this master started.
     Recovering { since: Timestamp, until: Timestamp },
-    /// Given up until it comes back; its tasks may still run.
+    /// It timed out and stays unreachable until it re-registers. Its tasks may still be running.
     Unreachable { since: Timestamp },
 }
 
@@ -43,23 +43,24 @@ pub(in super::super) struct Agent {
     pub(super) revocable: Revocable,
     pub(in super::super) state: AgentState,
     pub(in super::super) tasks: BTreeSet<(FrameworkId, TaskId)>,
-    /// Those that tasks share.
+    /// The executors that tasks share.
     pub(in super::super) executors: BTreeMap<ExecutorKey, Executor>,
     /// Numbers of the outstanding offers of its resources.
     pub(in super::super) offers: BTreeSet<u64>,
-    /// Sums of its tasks with executors, and of offers; of shared volumes, a copy for each.
+    /// The total of its tasks and executors; the next field totals its offers. Shared volumes count
+    /// once per holder.
     pub(in super::super) allocated: Resources,
     pub(in super::super) offered: Resources,
     /// Copies of shared volumes that tasks hold beyond those that the allocation module handed
     /// out: an offer brings one copy, and any number of tasks may use it.
     pub(in super::super) unbacked: BTreeMap<(FrameworkId, Role), Resources>,
-    /// What operators want of it.
+    /// The maintenance settings made by operators.
     pub(in super::super) maintenance: MaintenanceState,
-    /// What frameworks said when they were asked to leave.
+    /// The frameworks' responses to inverse offers.
     pub(in super::super) answers: BTreeMap<FrameworkId, Answer>,
     pub(in super::super) attempts: Attempts,
     pub(super) machine: super::copies::MachineIdentity,
-    /// It is registered and does not answer.
+    /// Whether it is registered but not responding.
     pub(in super::super) silent: bool,
     /// Its latest report about its machine.
     pub(in super::super) host: Option<Box<allot::HostReport>>,
@@ -129,7 +130,7 @@ impl Agent {
         }
     }
 
-    /// What nobody holds; shared volumes are always here.
+    /// The unallocated resources. Shared volumes are always included.
     pub(in super::super) fn free(&self) -> Resources {
         let mut free = self.capacity();
         free.subtract(&self.allocated.unshared());
@@ -137,7 +138,7 @@ impl Agent {
         free
     }
 
-    /// The same with each shared volume counted once, however many hold it.
+    /// The given resources with each shared volume counted once, however many copies they contain.
     pub(in super::super) fn once(&self, held: &Resources) -> Resources {
         let shared = held.shared();
         let once = self.total.filter(|name, lot| {
@@ -146,14 +147,15 @@ impl Agent {
         held.unshared().plus(&once)
     }
 
-    /// The resources became others of the same amounts.
+    /// Replaces `from` with `to`, which has the same amounts, in the agent's total.
     pub(in super::super) fn convert(&mut self, from: &Resources, to: &Resources) {
         self.total.subtract(from);
         self.total.add(to);
         self.info.resources = convert::resources_to_wire(&self.total, None);
     }
 
-    /// Of what a task lets go, the part that the allocation module must hear of.
+    /// Deducts unbacked volume copies from released resources, and returns the part to recover in
+    /// the allocation module.
     pub(in super::super) fn settle(
         &mut self,
         framework: &FrameworkId,
@@ -173,7 +175,7 @@ impl Agent {
         backed
     }
 
-    /// What it says of itself; what cannot be understood was refused when it registered.
+    /// Its attributes. Malformed ones were rejected at registration.
     pub(in super::super) fn attributes(&self) -> Vec<Attribute> {
         let read = self
             .info
@@ -206,7 +208,7 @@ impl Agent {
     }
 }
 
-/// The agent's `http://host:port` in Mesos' parts; `None` when it is no such URL.
+/// Parses the agent's `http://host:port` into a Mesos URL. `None` if it has another form.
 pub(super) fn parse_url(url: &str) -> Option<mesos::Url> {
     let rest = url.strip_prefix("http://")?;
     let authority = rest.trim_end_matches('/');
@@ -256,7 +258,7 @@ pub(in super::super) fn print_attribute(attribute: &mesos::Attribute) -> String 
     format!("{name}:{}", value.unwrap_or_default())
 }
 
-/// Why an attribute was refused; `None` when it is fine.
+/// The reason why an attribute is invalid; `None` if it is valid.
 pub(super) fn attribute_fault(attribute: &mesos::Attribute) -> Option<&'static str> {
     if attribute.name.is_empty() {
         return Some("has no name");

@@ -1,8 +1,9 @@
-//! Agents that are registered and do not answer: stopped, hung, or behind a network that drops.
+//! Detects agents that are registered but unresponsive: stopped, hung, or behind a network that
+//! drops packets.
 //!
-//! A session breaks after several pings, so that a busy machine keeps it. Work is another matter:
-//! an agent that leaves one ping unanswered is offered to nobody until it is heard again, and one
-//! that gets tasks after a silence is asked at once.
+//! A session ends only after several missed pings, so that a busy machine keeps it. Offers stop
+//! sooner: an agent that misses one ping is not offered until it responds again, and an agent that
+//! gets tasks after a quiet period is pinged immediately.
 
 use std::time::Duration;
 
@@ -16,13 +17,14 @@ use super::super::out::About;
 use super::super::timers::Timer;
 use super::detection::FAST_PATIENCE;
 
-/// An agent that was heard so long ago is certain to be there.
+/// An agent that sent a message within this time is assumed to be alive.
 const FRESH: Duration = Duration::from_secs(1);
-/// A timer that comes so late says that this master was busy, and maybe has not read the answer.
+/// A timer that fires this late shows that the master was busy and may not have read the response
+/// yet.
 pub(super) const LATE: Duration = Duration::from_secs(1);
 
 impl Core {
-    /// How long an answer may take: a third of the time between two pings, five seconds at 15.
+    /// The response timeout: a third of the ping interval, so five seconds at 15.
     pub(super) fn patience(&self) -> Duration {
         if self.config.detection.is_fast {
             return FAST_PATIENCE;
@@ -46,7 +48,7 @@ impl Core {
         }
     }
 
-    /// Tasks were sent to this agent: asks whether it is there, unless that is certain.
+    /// Pings an agent that was just sent tasks, unless it sent a message very recently.
     pub(in super::super) fn ask_after_launch(&mut self, conn: ConnId) {
         let now = self.out.now;
         let Some(Some(session)) = self.agent_conns.get(&conn) else {
@@ -62,7 +64,7 @@ impl Core {
         let Some(Some(session)) = self.agent_conns.get_mut(&conn) else {
             return;
         };
-        // It answered, and may have been asked again.
+        // It responded, and may have been pinged again since.
         if session.asked.is_none_or(|asked| asked + patience > at) {
             return;
         }

@@ -1,7 +1,8 @@
-//! Suspect agents: telling frameworks about them, and deciding when they become unreachable.
+//! Suspect agents: reports them to frameworks and decides when they become unreachable.
 //!
-//! Fast detection gives up an agent after 15 s. That would replace a large part of the cluster's
-//! tasks after a short network partition, so it slows down while many agents are missing at once.
+//! Fast detection marks an agent unreachable after 15 s. After a short network partition that would
+//! replace a large part of the cluster's tasks, so it slows down while many agents are missing at
+//! once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,11 +24,12 @@ const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) const FAST_PATIENCE: Duration = Duration::from_secs(3);
 /// More missing agents than this share suggest a partition. One of three zones exceeds it.
 const PARTITION_PERCENT: usize = 30;
-/// How long nothing is given up in a partition.
+/// How long no agent is marked unreachable in a partition.
 const PARTITION_WAIT: Duration = Duration::from_secs(300);
-/// After that, one percent of the agents, and at least one, is given up this often.
+/// After that, one percent of the agents, and at least one, is marked unreachable at this interval.
 const PARTITION_PACE: Duration = Duration::from_secs(10);
-/// Frameworks have at least this long to return to a new leader, however fast agents are given up.
+/// Frameworks have at least this long to reconnect to a new leader, however short the agent timeout
+/// is.
 const FRAMEWORK_RETURN: Duration = Duration::from_secs(75);
 /// With fast detection, the ping interval grows by this much per agent, up to `PING_INTERVAL_MAX`.
 const PING_COST: Duration = Duration::from_micros(500);
@@ -36,7 +38,7 @@ const PING_INTERVAL_MAX: Duration = Duration::from_secs(4);
 /// How the master handles agents that stop responding. The default only applies the timeouts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Detection {
-    /// Tell frameworks which of their agents are suspect.
+    /// Whether frameworks are notified of their suspect agents.
     pub announces: bool,
     /// The timeouts are short, so they are suspended in a partition.
     pub is_fast: bool,
@@ -47,8 +49,8 @@ pub struct Detection {
 pub(in super::super) struct Detector {
     next_review: Option<Timestamp>,
     partition: Option<Partition>,
-    /// No agent is given up before this. Agents need time to reconnect after a partition, and this
-    /// master needs time to read their messages after it was stalled.
+    /// No agent is marked unreachable before this. Agents need time to reconnect after a partition,
+    /// and this master needs time to read their messages after a stall.
     held_until: Timestamp,
     /// The latest non-empty list that each framework was sent.
     announced: BTreeMap<ConnId, BTreeSet<AgentId>>,
@@ -58,7 +60,7 @@ pub(in super::super) struct Detector {
 struct Partition {
     n_missing: usize,
     n_agents: usize,
-    /// When the next agents are given up.
+    /// When the next agents are marked unreachable.
     release_at: Timestamp,
 }
 
@@ -152,7 +154,7 @@ impl Core {
         }
     }
 
-    /// The agents to give up now.
+    /// The agents to mark unreachable now.
     fn overdue_agents(&mut self) -> Vec<AgentId> {
         let now = self.out.now;
         let limit = self.review_partition();
@@ -169,7 +171,8 @@ impl Core {
             .collect()
     }
 
-    /// Updates the state of the partition, and returns how many agents may be given up now.
+    /// Updates the state of the partition, and returns how many agents may be marked unreachable
+    /// now.
     fn review_partition(&mut self) -> usize {
         let now = self.out.now;
         let counts = |agent: &&Agent| !matches!(agent.state, AgentState::Unreachable { .. });

@@ -1,8 +1,8 @@
-//! Executors that tasks share: what they hold of an agent, what is said to and by them, and
-//! their ends. Those that commands bring along are none of them.
+//! Executors that tasks share: their resources, messages and termination. Command executors are not
+//! tracked here.
 //!
-//! As tasks, they are soft state: agents tell of those that live when they register. Each is here
-//! exactly as long as its resources count as allocated.
+//! Like tasks, they are soft state: agents report the running ones when they register. An executor
+//! is tracked exactly as long as its resources count as allocated.
 
 use std::collections::BTreeMap;
 
@@ -31,11 +31,11 @@ pub(super) type ExecutorKey = (FrameworkId, ExecutorId);
 pub(in super::super) struct Executor {
     /// As its framework described it.
     pub(in super::super) info: mesos::ExecutorInfo,
-    /// What it holds itself, without its tasks.
+    /// Its own resources, excluding its tasks.
     pub(in super::super) grant: Grant,
 }
 
-/// Fills in what a framework may leave out.
+/// Fills in the fields that a framework may omit.
 pub(in super::super) fn completed(
     framework: &FrameworkId,
     pool: &Pool,
@@ -50,7 +50,7 @@ pub(in super::super) fn completed(
     info
 }
 
-/// Enters an executor in the books of its agent and framework.
+/// Adds an executor to the state of its agent and framework.
 fn enter(agent: &mut Agent, framework: &mut Framework, id: ExecutorId, executor: Executor) {
     let grant = &executor.grant;
     agent.allocated.add(&grant.resources);
@@ -98,7 +98,7 @@ impl Core {
         live
     }
 
-    /// What a framework's executors hold beside their tasks.
+    /// Describes the resources that a framework's executors hold apart from their tasks.
     pub(in super::super) fn why_executors(&self, framework: &Framework) -> Option<String> {
         if framework.n_executors == 0 {
             return None;
@@ -121,7 +121,7 @@ impl Core {
         Some(format!("its {executors} {held}, excluding tasks{idle}"))
     }
 
-    /// Begins an executor on what is left of the pool.
+    /// Adds an executor, taking its resources from the pool.
     pub(in super::super) fn begin_executor(
         &mut self,
         pool: &mut Pool,
@@ -156,7 +156,7 @@ impl Core {
         enter(agent, framework, id, executor);
     }
 
-    /// Frees what an executor holds and forgets it; false when it is not known.
+    /// Frees an executor's resources and removes it. Returns false if it is unknown.
     fn release_executor(&mut self, agent_id: &AgentId, key: &ExecutorKey) -> bool {
         let Some(agent) = self.agents.get_mut(agent_id) else {
             return false;
@@ -183,7 +183,7 @@ impl Core {
         true
     }
 
-    /// Every executor of an agent is out of sight, or gone.
+    /// Releases all executors of an agent that is unreachable or removed.
     pub(super) fn release_executors(&mut self, agent: &AgentId) {
         let known = self.agents.get(agent).map(|a| &a.executors);
         let keys: Vec<ExecutorKey> = known
@@ -197,7 +197,7 @@ impl Core {
         }
     }
 
-    /// A removed framework is done with once nothing of it is left.
+    /// Completes the removal of a framework once it has no tasks or executors left.
     fn finish_if_over(&mut self, id: &FrameworkId) {
         if self.frameworks.get(id).is_some_and(Framework::is_over) {
             self.finish_removal(id);
@@ -234,7 +234,7 @@ impl Core {
             event.failure = Some(Box::new(event::Failure {
                 agent_id: Some(agent.into()),
                 executor_id: Some((&key.1).into()),
-                // Clients that look for it must find one.
+                // Some clients require a status to be present.
                 status: Some(ended.status.unwrap_or(-1)),
             }));
             self.out.send_framework(conn, event);
@@ -242,7 +242,8 @@ impl Core {
         self.finish_if_over(&key.0);
     }
 
-    /// From an executor to its framework; nobody is told when it gets lost.
+    /// Forwards a message from an executor to its framework. Undeliverable messages are dropped
+    /// silently.
     pub(in super::super) fn on_executor_message(
         &mut self,
         agent: &AgentId,
@@ -348,7 +349,7 @@ impl Core {
         }
     }
 
-    /// Ends the executors of a framework that is removed, where they can be told.
+    /// Shuts down the executors of a removed framework on all connected agents.
     pub(in super::super) fn shut_down_executors_of(&mut self, id: &FrameworkId) {
         let agents = self.agents.iter();
         let theirs: Vec<(AgentId, ExecutorKey)> = agents
@@ -362,7 +363,7 @@ impl Core {
         }
     }
 
-    /// Squares the executors that an agent reports with those that are believed to be there.
+    /// Reconciles the executors that an agent reports with the master's state.
     pub(super) fn reconcile_executors(
         &mut self,
         id: &AgentId,
@@ -375,7 +376,7 @@ impl Core {
             .map(|(k, _)| k.clone())
             .collect();
         for key in known {
-            // What is still there is entered anew, as the agent says.
+            // Executors that still exist are added again below, as the agent reports them.
             self.release_executor(id, &key);
             if !reported.contains_key(&key) {
                 self.finish_if_over(&key.0);

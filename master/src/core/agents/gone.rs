@@ -1,7 +1,7 @@
 //! Agents that operators removed because they are gone.
 //!
-//! Their tasks were declared gone and started elsewhere. So an agent that comes back all the same is
-//! welcome, but what still runs there is killed. Mesos' MARK_AGENT_GONE also bans the agent's id.
+//! Their tasks were declared gone and restarted elsewhere. Such an agent may still re-register, but
+//! its remaining tasks are killed. Mesos' `MARK_AGENT_GONE` also bans the agent's id.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ use super::agent::Agent;
 /// How many removed agents are remembered.
 const KEPT: usize = 1000;
 
-/// Which agents were removed, when, and whether they are banned.
+/// The removed agents, each with its removal time and whether it is banned.
 #[derive(Debug, Default)]
 pub(in super::super) struct Gone(BTreeMap<AgentId, (Timestamp, bool)>);
 
@@ -38,12 +38,12 @@ impl Gone {
         self.0.get(id).is_some_and(|(_, is_banned)| *is_banned)
     }
 
-    /// Forgets one; whether it was there.
+    /// Removes an entry. Returns whether it existed.
     pub(in super::super) fn take(&mut self, id: &AgentId) -> bool {
         self.0.remove(id).is_some()
     }
 
-    /// Takes out the oldest when there are too many.
+    /// Removes and returns the oldest entry if there are more than `max`.
     fn oldest_above(&mut self, max: usize) -> Option<AgentId> {
         if self.0.len() <= max {
             return None;
@@ -111,11 +111,11 @@ impl Core {
         if let Some(at) = agent.maintenance.back_at() {
             self.timers.cancel(at, Timer::MaintenanceOver(id.clone()));
         }
-        // With it goes what operators wanted of it.
+        // This also deletes its maintenance settings.
         self.out.persist(Record::AgentRemoved(id.to_string()));
         if let Record::Agent(mut record) = agent.record() {
             let now = self.out.now.as_nanos();
-            // A master of an earlier version knows it as unreachable.
+            // Masters of earlier versions read this record as an unreachable agent.
             record.unreachable_since = Some(now);
             record.gone_since = Some(now);
             record.operations.clear();
@@ -131,7 +131,7 @@ impl Core {
         self.announce_lost(id);
     }
 
-    /// Kills what runs on an agent that had been removed.
+    /// Marks all tasks of a previously removed agent to be killed.
     pub(super) fn doom_tasks(&mut self, id: &AgentId) {
         let tasks = self.agents.get(id).map(|agent| agent.tasks.clone());
         for (framework, task) in tasks.unwrap_or_default() {

@@ -12,7 +12,7 @@ use super::agent::Agent;
 const REPORT_LEN_MAX: usize = 4096;
 
 impl Agent {
-    /// What the agent says about its disk while that is full.
+    /// The agent's message about its disk, while the disk is full.
     pub(in super::super) fn disk_full(&self) -> Option<&str> {
         self.host.as_ref()?.disk_full.as_deref()
     }

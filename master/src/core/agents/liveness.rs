@@ -1,4 +1,4 @@
-//! Whether agents are there: pings, broken sessions, agents given up and agents that leave.
+//! Agent liveness: pings, lost sessions, unreachable agents and agents that unregister.
 
 use std::time::Duration;
 
@@ -20,7 +20,8 @@ use super::agent::AgentState;
 
 /// How long an unreachable agent is remembered while it may still have tasks (Mesos: two weeks).
 const UNREACHABLE_KEPT: Duration = Duration::from_secs(14 * 24 * 3600);
-/// And when nothing is known to run there: machines come and go.
+/// How long an unreachable agent without known tasks is remembered. This is shorter because
+/// machines are often replaced.
 pub(in super::super) const EMPTY_KEPT: Duration = Duration::from_secs(24 * 3600);
 
 impl Core {
@@ -75,7 +76,7 @@ impl Core {
         self.disconnect_agent(agent, self.out.now);
     }
 
-    /// The session broke; `heard` is when the agent was last known to be there.
+    /// Handles a lost session. `heard` is the last time that the agent was known to be alive.
     fn disconnect_agent(&mut self, id: &AgentId, heard: Timestamp) {
         let Some(agent) = self.agents.get_mut(id) else {
             return;
@@ -152,7 +153,7 @@ impl Core {
         tasks.into_iter().flatten().cloned().collect()
     }
 
-    /// A task on an agent that is unreachable: it may still run, and may come back.
+    /// Marks a task on an unreachable agent. It may still be running, and may be reported again.
     fn lose_sight(&mut self, agent: &AgentId, framework_id: &FrameworkId, task_id: &TaskId) {
         self.release_task(framework_id, task_id);
         let now = self.out.now;
@@ -164,11 +165,11 @@ impl Core {
             return;
         };
         if removed {
-            // Killed when the agent is back.
+            // It is killed when the agent re-registers.
             return self.forget_task(framework_id, task_id);
         }
         if task.end_is_told() {
-            // Its agent would have repeated this until it was acknowledged.
+            // The agent would have resent this until it was acknowledged.
             let last = task.status.as_deref().filter(|_| task.unacknowledged);
             if let Some(status) = last.cloned() {
                 framework.tell(&mut self.out, status);
@@ -186,7 +187,8 @@ impl Core {
         status.unreachable_time = Some(time_info(now));
         task.unacknowledged = false;
         if task.is_terminal() {
-            // How it ended its framework has not heard: that comes with the agent, if it comes.
+            // The framework has not received the terminal update. It arrives only if the agent
+            // re-registers.
             task.status = Some(Box::new(status.clone()));
         } else {
             task.state = TaskState::TaskUnreachable;
@@ -258,7 +260,7 @@ impl Core {
         }
     }
 
-    /// Ends what an agent has that leaves for good.
+    /// Ends the tasks, executors and offers of an agent that leaves permanently.
     pub(super) fn remove_agent(
         &mut self,
         id: &AgentId,
@@ -303,7 +305,7 @@ impl Core {
         let awaited = self.agents.get(id).is_some_and(|a| !a.tasks.is_empty());
         let at = if awaited { over } else { since + EMPTY_KEPT };
         if at > now {
-            // Its tasks may be given up long before.
+            // Its tasks may be dropped much earlier, so check again periodically.
             let again = at.min(now + EMPTY_KEPT);
             self.timers.set(again, Timer::AgentForgotten(id.clone()));
             return;

@@ -1,12 +1,13 @@
-//! Agents: from their registration to the day they leave.
+//! The lifecycle of agents, from registration to removal.
 //!
-//! - `agent`: one of them. `register`: it arrives or comes back; `registration`: what it says then,
-//!   checked; `reconcile`: squared with what is believed of it.
-//! - `liveness`, `answers`, `detection`, `gone`: whether it is there. `host`: whether its disk is full.
-//! - `copies`: a second machine that claims its id.
-//! - `executors`: what it runs for tasks that share one. `equivalence`: whether they describe the same.
-//! - `lifetime`: when it leaves by itself.
-//! - `revocable`: the unused CPU that it oversubscribes.
+//! - `agent`: the state of one agent. `register`: registration and re-registration; `registration`:
+//!   validates the message; `reconcile`: reconciles it with the master's state.
+//! - `liveness`, `answers`, `detection`, `gone`: failure detection and removal. `host`: host
+//!   reports, such as a full disk.
+//! - `copies`: rejects a second machine that claims an agent's id.
+//! - `executors`: executors that tasks share. `equivalence`: compares their descriptions.
+//! - `lifetime`: agents that leave at a known time.
+//! - `revocable`: the unused CPU that an agent oversubscribes.
 
 pub(super) mod agent;
 mod answers;

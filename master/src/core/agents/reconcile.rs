@@ -1,5 +1,5 @@
-//! Squaring what an agent reports when it registers with what is believed of it: tasks that are
-//! missing are over, tasks that are news are taken in, and what must not run there is named.
+//! Reconciles a registering agent's report with the master's state: ends missing tasks, adds
+//! unknown ones, and lists those that must be killed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use super::executors::{Executor, ExecutorKey};
 use super::registration::Reported;
 
 impl Core {
-    /// What was believed to run there and is not reported is over.
+    /// Ends the tasks that the master expected on the agent but that it did not report.
     pub(super) fn end_missing_tasks(
         &mut self,
         id: &AgentId,
@@ -43,7 +43,8 @@ impl Core {
             };
             let told = task.status.as_ref().map(|status| status.state());
             if told.is_some_and(convert::is_terminal) {
-                // The update is known here; a framework that is away may still want to hear it.
+                // The master has the terminal update. Keep the task if its framework is
+                // disconnected and may still need it.
                 if framework.conn().is_some() || framework.is_removed() {
                     self.forget_task(&framework_id, &task_id);
                 }
@@ -76,7 +77,8 @@ impl Core {
         }
     }
 
-    /// Frameworks that only the agent knows: of an earlier registry, or removed meanwhile.
+    /// Adds the frameworks that only the agent knows, because they are from an earlier registry or
+    /// were removed in the meantime.
     pub(super) fn reconcile_frameworks(
         &mut self,
         frameworks: BTreeMap<FrameworkId, mesos::FrameworkInfo>,
@@ -113,7 +115,8 @@ impl Core {
         }
     }
 
-    /// Squares what is reported with what is believed; returns tasks that must not run there.
+    /// Reconciles the reported tasks with the master's state. Returns the tasks that must be killed
+    /// on this agent.
     pub(super) fn reconcile_tasks(
         &mut self,
         id: &AgentId,
@@ -160,7 +163,7 @@ impl Core {
         task.note_reported_lifecycle(&reported.details);
         let returned = task.state == TaskState::TaskUnreachable;
         if task.grant.resources != reported.resources {
-            // The agent knows best what it gave to the task.
+            // The agent's record of the task's resources is authoritative.
             let held = framework.held.entry(task.grant.role.clone()).or_default();
             if task.holds {
                 held.allocated.subtract(&task.grant.resources);
@@ -191,8 +194,8 @@ impl Core {
         self.tell_returned(agent_id, framework_id, task_id);
     }
 
-    /// The framework was told, by this master or an earlier one, that the task's agent is
-    /// unreachable; nothing else would tell it that the task lives.
+    /// Notifies the framework that a task is alive. This or an earlier master reported it as
+    /// unreachable, and no other update would correct that.
     fn tell_returned(&mut self, agent_id: &AgentId, framework_id: &FrameworkId, task_id: &TaskId) {
         let now = self.out.now;
         let Some(framework) = self.frameworks.get_mut(framework_id) else {
@@ -210,7 +213,7 @@ impl Core {
             "the agent re-registered with the task".to_owned(),
         );
         task.add_lifecycle(&mut status);
-        // Beside telling the framework, this replaces what `status` said of being unreachable.
+        // This also replaces the stored unreachable status.
         task.status = Some(Box::new(status.clone()));
         task.unacknowledged = false;
         framework.tell(&mut self.out, status);

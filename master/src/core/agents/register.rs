@@ -1,4 +1,5 @@
-//! Agents arrive and come back: from the first word on a stream to a place in the books.
+//! Agent registration and re-registration, from the first message on a stream until the agent is
+//! admitted.
 
 use allotment_allocator::AgentSpec;
 use allotment_proto::allot::agent_message::Message as Said;
@@ -27,9 +28,9 @@ pub(in super::super) struct Session {
     pub(super) last_heard: Timestamp,
     pub(super) ping_sequence: u64,
     pub(super) pings_unanswered: u32,
-    /// Since when an answer is awaited.
+    /// When the outstanding ping was sent.
     pub(in super::super) asked: Option<Timestamp>,
-    /// The answer did not come in time.
+    /// Whether the response to a ping is overdue.
     pub(in super::super) silent: bool,
 }
 
@@ -42,7 +43,7 @@ impl Core {
         self.out.counters.agent_messages += 1;
         let now = self.out.now;
         let agent = match self.agent_conns.get_mut(&conn) {
-            // Closed a moment ago; this was still on its way.
+            // The connection was just closed, and this message was still in flight.
             None => return,
             Some(None) => {
                 if let Some(Said::Register(register)) = message.message {
@@ -101,7 +102,7 @@ impl Core {
                 Err(message) => return self.reject_agent(conn, message),
             },
         };
-        // Nobody would stop an ephemeral agent that came back after its removal.
+        // Nothing would ever stop an ephemeral agent that re-registered after its removal.
         let mut attributes = registration.info.attributes.iter();
         let is_ephemeral = attributes.any(|attribute| attribute.name == EPHEMERAL);
         if self.gone.is_banned(&id) || (is_ephemeral && self.gone.contains(&id)) {
@@ -169,8 +170,8 @@ impl Core {
         self.store_host_report(&id, host);
         self.set_lifetime(&id, remaining);
         self.reconcile_frameworks(frameworks, &tasks, &executors);
-        // Frameworks were told once that its tasks are unreachable or gone, and nothing else tells
-        // them that one lives.
+        // Frameworks were told that its tasks are unreachable or gone, and no other update would
+        // tell them that one is alive.
         let removed = self.gone.take(&id);
         let returned = returned || (!known && !removed);
         let details = tasks
@@ -243,8 +244,10 @@ impl Core {
         self.timers.set(at, Timer::Ping(conn));
     }
 
-    /// Why somebody is not the agent that he says: that one registered with another certificate. One
-    /// that never showed any is whoever comes with one first, because the cluster was secured since.
+    /// Returns an error message if the agent registered earlier with a different certificate.
+    ///
+    /// An agent without a known certificate is bound to the first one presented, because the
+    /// cluster was secured after it registered.
     fn is_another(&self, id: &AgentId, certificate: Option<&str>) -> Option<String> {
         let known = self.agents.get(id)?.info.certificate.as_deref()?;
         if certificate == Some(known) {
@@ -258,11 +261,11 @@ impl Core {
         ))
     }
 
-    /// Why a registration changes nothing: its stream is older than one that the agent has opened
-    /// since, and so is what it says of tasks.
+    /// Returns an error message if the registration is stale: the agent has since opened a newer
+    /// stream, so this task list is outdated.
     fn comes_late(&self, id: &AgentId, attempt: Option<&allot::Attempt>) -> Option<String> {
-        // An agent locks its folder: a process that another took over from has ended, and what it
-        // said is old also while the other one has no stream.
+        // An agent locks its work directory, so a replaced process has exited. Its report is
+        // outdated even while its successor has no stream.
         let taken = true;
         match self.agents.get(id)?.attempts.check(attempt, taken) {
             Ok(()) => None,
@@ -279,11 +282,11 @@ impl Core {
         }
     }
 
-    /// What a known agent has, when it reports the same amounts but was not told of the latest
-    /// reservations and volumes: its session broke first. It is told again then.
+    /// The master's total for a known agent that reports the same amounts but missed the latest
+    /// reservations and volumes because its session broke. They are sent again.
     ///
-    /// `None` when it is right: what its own settings declare has changed, or what runs there
-    /// does not fit into what is believed here.
+    /// `None` if the agent's report wins: its configured resources changed, or its tasks do not fit
+    /// into the master's total.
     fn kept_total(&self, id: &AgentId, registration: &Registration) -> Option<Resources> {
         let kept = &self.agents.get(id)?.total;
         if *kept == registration.total || kept.declared() != registration.total.declared() {
@@ -312,8 +315,8 @@ impl Core {
         }
     }
 
-    /// From here until it is admitted, a known agent has no session: nothing can be said to it
-    /// before `registered`. Whether it was unreachable, which the registry remembers.
+    /// Closes a known agent's session, so that nothing is sent to it before `registered`. Returns
+    /// whether it was unreachable, which the registry records.
     fn close_previous_session(&mut self, id: &AgentId) -> bool {
         let Some(agent) = self.agents.get_mut(id) else {
             return false;
@@ -336,12 +339,13 @@ impl Core {
                 self.timers.cancel(until, Timer::AgentSilent(id.clone()));
                 false
             }
-            // A timer that comes too late looks whether the agent is unreachable.
+            // No timer needs cancelling: its handler checks whether the agent is still unreachable.
             AgentState::Unreachable { .. } => true,
         }
     }
 
-    /// Writes the agent into the books; whether the registry must hear of it.
+    /// Adds or updates the agent in the master's state. Returns whether its registry record
+    /// changed.
     #[expect(
         clippy::too_many_arguments,
         reason = "the parts of one checked registration"
@@ -390,7 +394,7 @@ impl Core {
         let Some(agent) = self.agents.get_mut(id) else {
             return;
         };
-        // Every copy of a shared volume is told below.
+        // Every copy of a shared volume is reported to the allocator below.
         agent.unbacked.clear();
         let used = agent
             .tasks
@@ -417,8 +421,8 @@ impl Core {
         self.offers.want_round();
     }
 
-    /// Kills what must not run there: tasks of removed frameworks, tasks that somebody wanted
-    /// dead while the agent was away, and old runs of ids that run elsewhere now.
+    /// Kills the tasks that must not run on the agent: those of removed frameworks, those killed
+    /// while it was disconnected, and old runs of ids that now run elsewhere.
     fn kill_unwanted(&mut self, id: &AgentId, unknown: Vec<(FrameworkId, TaskId)>) {
         let Some(agent) = self.agents.get(id) else {
             return;

@@ -1,4 +1,4 @@
-//! What an agent says when it registers, each part checked on its own.
+//! Validates an agent's registration message, part by part.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -141,7 +141,7 @@ pub(super) struct Registration {
     pub(in super::super) executors: BTreeMap<ExecutorKey, Executor>,
     pub(in super::super) frameworks: BTreeMap<FrameworkId, mesos::FrameworkInfo>,
     pub(in super::super) attempt: Option<allot::Attempt>,
-    /// Until the end of its lifetime.
+    /// The agent's remaining lifetime.
     pub(in super::super) remaining: Option<Duration>,
 }
 
@@ -260,7 +260,7 @@ fn checked_tasks(
                     total: Box::new(total.clone()),
                 });
             }
-            // Shared volumes stay for the others.
+            // Shared volumes remain available to other tasks.
             free.subtract(&resources.unshared());
         }
         let role = role_of(&record.task.resources)?;

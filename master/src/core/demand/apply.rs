@@ -159,7 +159,7 @@ impl Demand {
                 continue;
             };
             entry.n_declines += u32::from(counted.insert(hold.entry));
-            // Other tasks have paid for this offer, which must not repeat quickly.
+            // Other tasks were preempted for this offer, so it must not repeat quickly.
             let doublings = entry.n_declines - 1 + if hold.preempted { 6 } else { 0 };
             let backoff = ExponentialBackoff::new(DECLINED_MIN, DECLINED_MAX);
             let until = view.cluster.now + backoff.delay(doublings);
@@ -352,7 +352,7 @@ impl Demand {
         Some(grants)
     }
 
-    /// Keeps the room of a ready hold out of new offers until the outstanding ones are answered.
+    /// Withholds the room of a ready hold from new offers until the outstanding ones are answered.
     fn withhold(&mut self, shares: &Shares, hold: &Hold) {
         let restrictions = &mut self.restrictions;
         for claim in &hold.claims {

@@ -243,7 +243,7 @@ impl Demand {
     }
 }
 
-/// What one unit needs.
+/// Describes the resources that one unit needs.
 pub(super) fn needs(waiting: &Waiting) -> String {
     let shapes = waiting.shapes.iter().map(|shape| {
         let copies = if shape.copies > 1 {

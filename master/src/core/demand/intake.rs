@@ -294,7 +294,7 @@ impl Demand {
         }
     }
 
-    /// The framework withdrew its `Demand`. What it said with `Pending` since then stays.
+    /// Handles the withdrawal of a `Demand`. Entries reported with `Pending` since then remain.
     pub(in crate::core) fn end_bundle_demand(&mut self, id: &FrameworkId, role: &Role) {
         if let Some(entries) = self
             .frameworks

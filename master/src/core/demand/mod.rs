@@ -59,19 +59,19 @@ pub(super) struct Demand {
     frameworks: BTreeMap<FrameworkId, Stated>,
     /// Oldest first.
     holds: Vec<Hold>,
-    /// What the allocation module was last told.
+    /// The restrictions last sent to the allocation module.
     restrictions: Restrictions,
     /// How long a guaranteed task waits before others are preempted; `None`: preemption is off.
     preempt_after: Option<Duration>,
     /// Planning is rate-limited on large clusters.
     next_plan: Timestamp,
-    /// When a round is due for the planner's sake.
+    /// When the planner next needs a round.
     wake: Option<Timestamp>,
     catalog: Catalog,
     pools: pools::Pools,
 }
 
-/// What one framework stated on its current connection.
+/// The demand that one framework stated on its current connection.
 #[derive(Debug, Default)]
 struct Stated {
     roles: BTreeMap<Role, Vec<Entry>>,
@@ -81,7 +81,7 @@ struct Stated {
     protect_unlabelled: bool,
     /// It sent a statement, so it understands plan updates.
     listens: bool,
-    /// Agents whose change it has not been told; `None`: it does not watch agents.
+    /// The agents with changes not yet sent to it. `None` if it does not watch agents.
     unreported_agents: Option<BTreeSet<AgentId>>,
     knows_roles: bool,
     reasons: Vec<allot::WaitReason>,
@@ -92,13 +92,14 @@ struct Stated {
 #[derive(Debug, Default)]
 struct Entry {
     waiting: Waiting,
-    /// Since when it waits without a launch.
+    /// The start of its current wait without a launch.
     since: Timestamp,
-    /// Since when a unit within a guarantee cannot start.
+    /// When a unit within a guarantee first failed to start.
     starved_since: Option<Timestamp>,
-    /// Since when a unit fits and is not launched.
+    /// When a unit first fit without being launched.
     fits_since: Option<Timestamp>,
-    /// Agents that are left out until then, because it did not use an earmarked offer of them.
+    /// The agents that are excluded until the given time, because the framework did not use an
+    /// earmarked offer there.
     declined: BTreeMap<AgentId, Timestamp>,
     n_declines: u32,
     /// Agents (`None`: quota) that are not reserved until then, because a hold timed out.
@@ -124,7 +125,7 @@ struct Hold {
     alternates: Vec<AgentId>,
     stage: Stage,
     guaranteed: bool,
-    /// Tasks were killed for it, so it does not move.
+    /// Tasks were preempted for it, so it stays on its agents.
     preempted: bool,
     /// When it was made or last gained an alternate.
     since: Timestamp,
@@ -145,7 +146,7 @@ enum Stage {
     Waiting,
     /// No task uses the room; outstanding offers may still hold it.
     Ready,
-    /// The same, in room that is reserved for another unit.
+    /// Like `Ready`, but in room that is reserved for another unit.
     Backfill,
     /// The room is in these offers.
     Offered(Vec<u64>),

@@ -1,4 +1,4 @@
-//! The operator's side: the list of what waits, and the preemption setting.
+//! The operator interface: the list of waiting tasks, and the preemption setting.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! What the master knows of agent pools: a model of each pool's agents, and the controller's notes
-//! for `allot why`. It is soft state, and the controller makes all decisions.
+//! The master's view of agent pools: a model of each pool's agents, and the controller's notes for
+//! `allot why`. It is soft state, and the controller makes all decisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +16,8 @@ use crate::core::tables::ClusterTables;
 
 /// How long the pools outlast their controller. This covers its failover.
 const KEPT: Duration = Duration::from_secs(60);
-/// A framework that has not seen a model yet may state that any agent will do.
+/// The time that frameworks get to evaluate a changed model. One that has not seen a model yet may
+/// state that any agent will do.
 const JUDGING: Duration = Duration::from_millis(400);
 const NOTE_LEN_MAX: usize = 1024;
 
@@ -26,7 +27,7 @@ pub(super) struct Pools {
     /// By framework id, role and key.
     notes: BTreeMap<(String, String, String), allot::DemandNote>,
     synced_at: Option<Timestamp>,
-    /// When frameworks will have judged the latest change of a model.
+    /// When frameworks will have evaluated the latest change of a model.
     judged_at: Timestamp,
 }
 

@@ -13,7 +13,7 @@ use crate::core::io::ConnId;
 use crate::core::offers::{Outgoing, offer_to_wire};
 use crate::core::operator::shares::Shares;
 
-/// The least time between two lists of reasons for one framework.
+/// The minimum time between two lists of reasons for one framework.
 const REASONS_EVERY: Duration = Duration::from_millis(200);
 /// The pause between two comparisons of the catalog with the agents, for each agent.
 const COMPARE_PAUSE: Duration = Duration::from_micros(100);
@@ -185,7 +185,7 @@ impl Demand {
     }
 }
 
-/// What comes with SUBSCRIBED; `None` when the allocation module does not support planning.
+/// The plan update sent with SUBSCRIBED. `None` if the allocation module does not support planning.
 pub(in crate::core) fn first_plan_update(
     allocator: &dyn Allocator,
     shares: &Shares,

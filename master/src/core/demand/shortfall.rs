@@ -1,4 +1,5 @@
-//! The waiting tasks that only lack an agent: they are within quota, and no agent has room.
+//! Finds the waiting tasks that need only another agent: they are within quota, and no agent has
+//! room.
 //!
 //! This is a first fit on the current state. The last plan would not do, because it may be older
 //! than an agent that has just registered.
@@ -30,7 +31,7 @@ struct Room<'a> {
     work: usize,
 }
 
-/// What one entry has taken of the [`Room`].
+/// The part of the [`Room`] that one entry has taken.
 #[derive(Default)]
 struct Taken {
     hosts: BTreeSet<usize>,
@@ -118,7 +119,7 @@ fn within_limits(ledger: &Ledger<'_>, role: &Role, charge: &Resources) -> u32 {
     least.unwrap_or(u32::MAX)
 }
 
-/// What one unit counts against quotas.
+/// The quota charge of one unit.
 fn charge_of(waiting: &Waiting) -> Resources {
     waiting.shapes.iter().fold(Resources::EMPTY, |sum, shape| {
         sum.plus(&times(&quota_charge(&shape.resources), shape.copies))
@@ -126,7 +127,7 @@ fn charge_of(waiting: &Waiting) -> Resources {
 }
 
 impl Demand {
-    /// Why the pools have said nothing about an entry that needs another agent.
+    /// Advice for an entry that needs another agent but has no note from the pools.
     pub(super) fn advice_without_note(
         &self,
         view: PlanningView<'_>,

@@ -18,7 +18,8 @@ static UNLABELLED: TaskPolicy = TaskPolicy {
     demand: None,
     budget: None,
 };
-/// The same under `protect_unlabelled`: a budget that nobody stated allows no preemption.
+/// The policy of an unlabelled task under `protect_unlabelled`. Its budget is never stated, so it
+/// allows no preemption.
 static PROTECTED: TaskPolicy = TaskPolicy {
     priority: 0,
     run_time: RunTime::Unlimited,

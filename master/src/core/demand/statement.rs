@@ -22,7 +22,7 @@ const TASKS_MAX: u64 = 10_000;
 /// Tasks that may never end are not planned on an agent this close to its maintenance window.
 const MAINTENANCE_MARGIN: Duration = Duration::from_secs(180);
 
-/// Identical units that wait; `plan.proto` describes the fields.
+/// A group of identical waiting units; `plan.proto` describes the fields.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Waiting {
     pub(super) key: Arc<str>,
@@ -138,7 +138,7 @@ impl Waiting {
         }
     }
 
-    /// How long an agent must stay to take one of its tasks; `None`: any time is enough.
+    /// The remaining lifetime that an agent needs for one of these tasks. `None` if any is enough.
     pub(super) const fn needs_time(&self) -> Option<Duration> {
         match self.run_time {
             RunTime::AtMost(time) => Some(time),
@@ -195,7 +195,7 @@ impl Shape {
         })
     }
 
-    /// What one task would take from `pool` in `role`; `None` when it does not fit.
+    /// The resources that one task would take from `pool` in `role`. `None` if it does not fit.
     pub(super) fn take(&self, pool: &Resources, role: &Role) -> Option<Resources> {
         if self
             .resources

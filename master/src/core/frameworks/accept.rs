@@ -1,7 +1,7 @@
-//! ACCEPT and DECLINE: what becomes of offers.
+//! Handles ACCEPT and DECLINE.
 //!
-//! The operations of an ACCEPT are done one after the other on what its offers add up to: tasks
-//! are `launch`'s, changes of resources `operations`'.
+//! The operations of an ACCEPT are applied in order to the sum of its offers. `launch` handles
+//! tasks, and `operations` handles resource conversions.
 
 use allotment_allocator::{Grant, Recovery};
 use allotment_proto::allot::master_message::Message;
@@ -21,21 +21,21 @@ use super::super::tasks::task::master_status;
 use super::super::text::truncated;
 use super::screen::{Rejected, Screened, unsupported};
 
-/// What the accepted offers add up to, and what is left of it.
+/// The combined resources of the accepted offers, and the part that is still unused.
 #[derive(Debug)]
 pub(in super::super) struct Pool {
     pub(in super::super) agent: AgentId,
     pub(in super::super) role: Role,
     pub(in super::super) rest: Resources,
-    /// The shared volumes among it, of which any number of tasks may have a copy.
+    /// The shared volumes in the offers. Any number of tasks may have a copy.
     pub(in super::super) shared: Resources,
     n_offers: usize,
-    /// How many tasks were launched, and what they use.
+    /// The number of launched tasks, and the resources that they use.
     pub(in super::super) n_launched: usize,
     pub(in super::super) used: Resources,
-    /// Something was changed.
+    /// Whether an operation converted resources.
     converted: bool,
-    /// The agent has not heard of what its resources have become.
+    /// Whether the converted resources still have to be sent to the agent.
     unsaid: bool,
 }
 
@@ -116,7 +116,8 @@ impl Core {
         self.recover(&pool.agent, &rest, left_over);
     }
 
-    /// The offers cannot be used. As in Mesos, those of the list that do exist are gone too.
+    /// Drops the operations of an ACCEPT with invalid offers. As in Mesos, the valid offers in its
+    /// list are withdrawn too.
     fn drop_operations(
         &mut self,
         id: &FrameworkId,
@@ -133,7 +134,7 @@ impl Core {
             let group = operation.launch_group.map(|group| group.task_group.tasks);
             let tasks = operation.launch.unwrap_or_default().task_infos;
             for task in tasks.into_iter().chain(group.unwrap_or_default()) {
-                // The same ACCEPT may have come before.
+                // This ACCEPT may be a duplicate.
                 if self.refuse_namesake(id, &task.task_id, message) {
                     continue;
                 }
@@ -173,7 +174,7 @@ impl Core {
         }
     }
 
-    /// Changes resources of the pool; what they became.
+    /// Applies an operation to the accepted resources, and returns the converted resources.
     fn operate(
         &mut self,
         id: &FrameworkId,
@@ -214,8 +215,8 @@ impl Core {
         Ok(to)
     }
 
-    /// Before a shared volume is destroyed: nobody else may have a copy, and this framework has
-    /// one alone.
+    /// Prepares to destroy a shared volume: ensures that no task or other offer has a copy, and
+    /// that this framework has exactly one.
     fn claim_shared(
         &mut self,
         id: &FrameworkId,
@@ -241,7 +242,7 @@ impl Core {
                 self.rescind_offer(number);
             }
         }
-        // Several offers may have brought a copy each.
+        // Each of several offers may have contained a copy.
         let copies = pool
             .rest
             .filter(|name, lot| destroyed.get(name, lot).is_some());
@@ -255,7 +256,7 @@ impl Core {
         Ok(())
     }
 
-    /// Writes into the books and the registry that resources of an agent became others.
+    /// Records a conversion of an agent's resources in the master's state and in the registry.
     pub(in super::super) fn convert_agent(
         &mut self,
         id: &AgentId,
@@ -283,7 +284,7 @@ impl Core {
         }
     }
 
-    /// Tells the agent what its resources are now.
+    /// Sends the agent its current total resources.
     pub(in super::super) fn apply_resources(&mut self, id: &AgentId) {
         let Some(agent) = self.agents.get(id) else {
             return;
@@ -302,7 +303,7 @@ impl Core {
     ) {
         let refuse = refuse_for(decline.filters.as_ref());
         for offer in &decline.offer_ids {
-            // One that is gone was rescinded while the decline was on its way.
+            // An unknown offer was rescinded while the decline was in flight.
             let number = self.offers.number(&offer.value);
             if let Some(number) = number.filter(|n| self.owns_offer(id, *n))
                 && let Some(offer) = self.take_offer(number)
@@ -330,7 +331,7 @@ impl Core {
             .is_some_and(|offer| offer.grant.framework == *id)
     }
 
-    /// Takes the offers off the books and adds them up, if all are good.
+    /// Removes the offers and sums their resources, if all are valid.
     fn pool_offers(&mut self, id: &FrameworkId, ids: &[mesos::OfferId]) -> Result<Pool, String> {
         let mut numbers = Vec::with_capacity(ids.len());
         let mut first: Option<(&AgentId, &Role)> = None;

@@ -1,5 +1,5 @@
-//! Since when a framework says that tasks wait, size by size. It decides nothing: people see it, and
-//! a replay takes it for the time at which a task was submitted.
+//! Tracks how long a framework has reported waiting tasks of each size. It affects no decision: it
+//! is shown to operators, and replays use it as a task's submission time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,12 +7,12 @@ use allotment_types::{Role, Timestamp};
 
 use super::super::views::rows::Size;
 
-/// What waits in each role.
+/// The waiting task sizes of each role, with the start of each wait.
 #[derive(Debug, Default)]
 pub(in super::super) struct Backlog(BTreeMap<Role, Vec<(Size, Timestamp)>>);
 
 impl Backlog {
-    /// These sizes wait now, and no others.
+    /// Replaces the role's waiting sizes. Sizes that were already waiting keep their start time.
     pub(in super::super) fn state(
         &mut self,
         now: Timestamp,
@@ -24,7 +24,8 @@ impl Backlog {
         self.0.insert(role.clone(), dated);
     }
 
-    /// Offers are wanted again in `revived` (empty: everywhere). Nothing waited where they were not.
+    /// Restarts the wait in suppressed roles that are among `revived` (all if empty), because
+    /// nothing waited while they were suppressed.
     pub(super) fn revive(
         &mut self,
         now: Timestamp,
@@ -38,13 +39,13 @@ impl Backlog {
         }
     }
 
-    /// Since when tasks of this size wait without a break.
+    /// The start of the uninterrupted wait of tasks of this size.
     pub(in super::super) fn since(&self, role: &Role, size: Size) -> Option<Timestamp> {
         let found = self.0.get(role)?.iter().find(|(known, _)| *known == size);
         found.map(|(_, since)| *since)
     }
 
-    /// What waits longest in a role.
+    /// The size that has waited longest in a role.
     pub(in super::super) fn oldest(&self, role: &Role) -> Option<(Size, Timestamp)> {
         let sizes = self.0.get(role)?.iter();
         sizes.min_by_key(|(_, since)| *since).copied()

@@ -1,4 +1,4 @@
-//! What a subscribed framework says, and the calls that are short.
+//! Receives the calls of frameworks, and handles the simple ones.
 
 use allotment_allocator::{Demand, Pending};
 use allotment_proto::allot::master_message::Message;
@@ -22,7 +22,7 @@ impl Core {
             return self.deny(conn, kind, denied);
         }
         let id = match self.framework_conns.get(&conn) {
-            // Closed a moment ago; this was still on its way.
+            // The connection was just closed, and this call was still in flight.
             None => return,
             Some(None) => {
                 if kind == Type::Subscribe {
@@ -98,8 +98,8 @@ impl Core {
         self.out.reject_call(conn, kind, message);
     }
 
-    /// The caller lacks a right. A subscriber is told with an ERROR: he should not come again with
-    /// the same.
+    /// Rejects a call that lacks a permission. A subscriber gets an ERROR, so that it does not
+    /// retry the same call.
     fn deny(&mut self, conn: ConnId, kind: Type, denied: String) {
         if self.framework_conns.get(&conn) == Some(&None) {
             self.framework_conns.remove(&conn);
@@ -109,7 +109,7 @@ impl Core {
         }
     }
 
-    /// REQUEST. As in Mesos nothing comes of it, unless it states a demand or which tasks wait.
+    /// Handles REQUEST. As in Mesos it has no effect, unless it carries a demand or pending tasks.
     pub(in super::super) fn on_request_call(
         &mut self,
         id: &FrameworkId,
@@ -241,14 +241,17 @@ impl Core {
             why: None,
         };
         if !self.kill_task(id, &task_id, pending) && !was_pending {
-            // Nobody can be told now: say how things stand; the kill is kept for the agent. Said
-            // once: whoever kills what it hears is running would ask for ever.
+            // The agent is disconnected, so the kill is queued and the current status is reported.
+            // Report it only once: a framework that kills every task it sees running would loop
+            // forever.
             self.reconcile_one(id, kill.task_id, None);
         }
         Ok(())
     }
 
-    /// Asks the task's agent to kill it, now or when it is back; whether it was told now.
+    /// Sends a kill to the task's agent, now or when it reconnects. Returns whether the agent is
+    /// connected.
+    ///
     /// The kill of a ready backend waits until agents have stopped sending connections to it.
     pub(in super::super) fn kill_task(
         &mut self,
@@ -303,8 +306,8 @@ impl Core {
                 len: ack.uuid.len(),
             });
         }
-        // Without a session the acknowledgement is dropped, as in Mesos: the agent repeats the
-        // update when it is back, and the framework acknowledges again.
+        // Without a session the acknowledgement is dropped, as in Mesos. The agent resends the
+        // update when it reconnects, and the framework acknowledges it again.
         let Some(session) = self.agents.get(&agent_id).and_then(|a| a.session()) else {
             return Ok(());
         };

@@ -1,8 +1,8 @@
 //! Operation feedback: UPDATE_OPERATION_STATUS, its acknowledgement, and reconciliation.
 //!
-//! An operation succeeds or fails at once. With Mesos' semantics, a success is stored in its agent's
-//! record, in the same write as the changed resources, until the framework acknowledges it. So a
-//! new leader can still tell the framework whether the operation was applied.
+//! An operation succeeds or fails immediately. With Mesos' semantics, a success is stored in its
+//! agent's record, in the same write as the changed resources, until the framework acknowledges it.
+//! So a new leader can still report whether the operation was applied.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,13 +24,15 @@ use super::super::timers::Timer;
 use super::accept::Pool;
 use super::error::SchedulerCallError;
 
-/// The time between two sendings of an unacknowledged status (Mesos: 10 s at first).
+/// The interval at which an unacknowledged status is resent (Mesos: initially 10 s).
 const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
-/// The bytes of one framework's unacknowledged operations on one agent, which is several hundred
-/// operations. Beyond it the oldest are forgotten, because every write of the record repeats them.
+/// The maximum size of one framework's unacknowledged operations on one agent: several hundred
+/// operations.
+///
+/// Beyond it the oldest are dropped, because every write of the agent's record includes them all.
 const PENDING_BYTES_MAX: usize = 256 * 1024;
 
-/// Finds unacknowledged operations. An entry may outlive its operation.
+/// An index of unacknowledged operations. An entry may outlive its operation.
 #[derive(Debug, Default)]
 pub(in super::super) struct Feedback {
     agents: BTreeMap<FrameworkId, BTreeMap<String, AgentId>>,
@@ -243,7 +245,7 @@ impl Core {
         }
     }
 
-    /// RECONCILE_OPERATIONS. The answers have no uuid, and need no acknowledgement.
+    /// Handles RECONCILE_OPERATIONS. The responses have no uuid, and need no acknowledgement.
     pub(in super::super) fn on_reconcile_operations(
         &mut self,
         framework: &FrameworkId,

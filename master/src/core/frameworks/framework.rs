@@ -1,4 +1,4 @@
-//! One framework: its registration, its state, its tasks, and what it holds.
+//! One framework: its registration, connection state, tasks and allocations.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -27,30 +27,32 @@ const ENDED_KEPT: usize = 1000;
 /// The most roles one framework may have; more is a mistake.
 const ROLES_MAX: usize = 1000;
 
-/// What a framework says it can deal with.
+/// A framework's declared capabilities.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(in super::super) struct Capabilities {
     pub(in super::super) partition_aware: bool,
     pub(in super::super) task_killing_state: bool,
     pub(in super::super) multi_role: bool,
-    /// What matters to who is offered what.
+    /// The capabilities that affect offers.
     pub(in super::super) offers: allotment_allocator::Capabilities,
 }
 
-/// A framework's life.
+/// A framework's connection state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in super::super) enum FrameworkState {
     /// It has a stream.
     Connected { conn: ConnId, since: Timestamp },
     /// It lost its stream and is removed at `until`.
     Disconnected { since: Timestamp, until: Timestamp },
-    /// Known from the registry or from agents; not heard since this master started.
+    /// It is known from the registry or from agents, and has not subscribed since this master
+    /// started.
     Recovered { since: Timestamp, until: Timestamp },
-    /// Gone for good; stays here until its last task is dead, so that nothing is offered twice.
+    /// It was removed permanently. It stays here until its last task has ended, so that nothing is
+    /// offered twice.
     Removed { since: Timestamp },
 }
 
-/// What a framework holds in one role, over all agents.
+/// A framework's allocated and offered resources in one role, over all agents.
 #[derive(Debug, Default)]
 pub(in super::super) struct Held {
     pub(in super::super) allocated: Tally,
@@ -78,8 +80,8 @@ pub(in super::super) struct Framework {
     pub(in super::super) subscribed_at: Option<Timestamp>,
     /// `constraints` as it sent them.
     pub(in super::super) offer_constraints: Option<mesos::scheduler::OfferConstraints>,
-    /// Whether the registry knows it; one that only an agent told of may still change its
-    /// principal.
+    /// Whether it is in the registry. A framework known only from an agent's report may still
+    /// change its principal.
     pub(in super::super) registered: bool,
     pub(in super::super) tasks: BTreeMap<TaskId, Task>,
     /// How many executors it has on all agents.
@@ -96,7 +98,7 @@ pub(in super::super) struct Framework {
     pub(in super::super) ended: VecDeque<EndedTask>,
 }
 
-/// Why a `FrameworkInfo` was refused.
+/// The reason why a `FrameworkInfo` is invalid.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub(in super::super) enum InfoError {
     #[error("the framework has no role; set `roles` (with MULTI_ROLE) or `role`")]
@@ -132,7 +134,7 @@ pub(in super::super) enum InfoError {
     },
 }
 
-/// What a `FrameworkInfo` says, checked.
+/// The validated contents of a `FrameworkInfo`.
 #[derive(Debug)]
 pub(in super::super) struct Checked {
     pub(in super::super) roles: BTreeSet<Role>,
@@ -190,7 +192,7 @@ impl Checked {
         if seconds.is_nan() || seconds < 0.0 {
             return Err(InfoError::FailoverTimeout(seconds.to_string()));
         }
-        // More than a duration can hold means for ever.
+        // A value too large for a duration means no timeout.
         let failover_timeout = Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
         Ok(Self {
             min_allocatable: wants::min_allocatable(&roles, &info.offer_filters)?,
@@ -306,14 +308,13 @@ impl Framework {
         }
     }
 
-    /// Writes resources in the form that this framework understands; with `role`, as allocated to
-    /// it.
+    /// Converts resources allocated to `role` to the wire format that this framework understands.
     pub(in super::super) fn write(
         &self,
         resources: &Resources,
         role: &Role,
     ) -> Vec<mesos::Resource> {
-        // Mesos: a framework without MULTI_ROLE never hears of allocation roles.
+        // As in Mesos, a framework without `MULTI_ROLE` is never sent allocation roles.
         let role = self.capabilities.multi_role.then(|| role.as_str());
         if self.capabilities.offers.reservation_refinement {
             return convert::resources_to_wire(resources, role);
@@ -341,12 +342,13 @@ impl Framework {
         matches!(self.state, FrameworkState::Removed { .. })
     }
 
-    /// Removed, and nothing of it is left.
+    /// Whether it is removed and has no tasks or executors left.
     pub(in super::super) fn is_over(&self) -> bool {
         self.is_removed() && self.tasks.is_empty() && self.n_executors == 0
     }
 
-    /// Tells the framework, if it listens, in words it understands.
+    /// Sends a status update if the framework is connected, mapping the state to one that its
+    /// capabilities allow.
     pub(in super::super) fn tell(&self, out: &mut Out, mut status: mesos::TaskStatus) {
         if let Some(conn) = self.conn() {
             let state = state_for(self.capabilities, status.state());

@@ -1,4 +1,5 @@
-//! Frameworks leave: for a while when their stream ends, for good when their time is over.
+//! Framework disconnection when a stream ends, and permanent removal when the failover timeout
+//! expires.
 
 use allotment_proto::allot;
 use allotment_proto::session::REMOVED;
@@ -67,8 +68,8 @@ impl Core {
         }
     }
 
-    /// Ends a framework for good: its offers go back, its tasks are killed, its id is barred.
-    /// What its tasks hold stays theirs until they are dead.
+    /// Removes a framework permanently: recovers its offers, kills its tasks and bars its id. Its
+    /// tasks keep their resources until they have ended.
     pub(in super::super) fn remove_framework(&mut self, id: &FrameworkId, why: &str) {
         let Some(framework) = self.frameworks.get_mut(id) else {
             return;
@@ -137,8 +138,8 @@ impl Core {
             if task.holds {
                 self.kill_task(id, task_id, PendingKill::default());
             } else {
-                // Ended but for an acknowledgement, or on an agent that is unreachable, which
-                // will be told to kill it when it is back.
+                // The task is terminal and only awaits an acknowledgement, or its agent is
+                // unreachable and will be sent a kill when it re-registers.
                 self.forget_task(id, task_id);
             }
         }
@@ -147,7 +148,7 @@ impl Core {
         }
     }
 
-    /// The last task of a removed framework is over.
+    /// Completes the removal of a framework whose last task has ended.
     pub(in super::super) fn finish_removal(&mut self, id: &FrameworkId) {
         let Some(framework) = self.frameworks.remove(id) else {
             return;

@@ -1,5 +1,5 @@
-//! The checks before an operation of an ACCEPT looks at resources: whether it is supported, whether
-//! its id is usable, and whether the edge rejected some of its tasks.
+//! Preliminary checks of an operation in an ACCEPT: whether it is supported, whether its id is
+//! usable, and whether the I/O edge rejected some of its tasks.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use super::accept::Pool;
 /// The longest operation id, in bytes.
 const ID_LEN_MAX: usize = 255;
 
-/// The tasks of an ACCEPT that the edge rejected, by id.
+/// The tasks of an ACCEPT that the I/O edge rejected, by id.
 #[derive(Debug)]
 pub(super) struct Rejected(BTreeMap<String, RejectedTask>);
 
@@ -32,7 +32,7 @@ impl Rejected {
 
 #[derive(Debug)]
 pub(super) enum Screened {
-    /// What is left of the operation can be applied.
+    /// The remainder of the operation can be applied.
     Valid,
     /// Its tasks got TASK_ERROR, and there is nothing else to report.
     Skipped,
@@ -73,7 +73,7 @@ pub(super) fn unsupported(operation: &Operation) -> Option<String> {
 }
 
 impl Core {
-    /// Takes the rejected tasks out of an operation, and reports them.
+    /// Removes the rejected tasks from an operation, and reports them.
     pub(super) fn screen(
         &mut self,
         id: &FrameworkId,

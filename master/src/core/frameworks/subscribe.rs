@@ -1,4 +1,4 @@
-//! SUBSCRIBE: frameworks arrive and come back.
+//! Handles SUBSCRIBE: framework subscription and resubscription.
 
 use allotment_proto::allot::Attempt;
 use allotment_proto::session::{FAILED_OVER, REMOVED};
@@ -18,11 +18,11 @@ use super::framework::{Checked, Framework, FrameworkState};
 /// Agents run standalone containers under this framework id.
 const STANDALONE_ID: &str = "allot.standalone";
 
-/// Why a SUBSCRIBE is refused.
+/// Why a SUBSCRIBE is rejected.
 enum Refused {
-    /// The subscriber is told with an ERROR, after which it should not come again.
+    /// The subscriber receives an ERROR, after which it should not retry.
     ForGood(String),
-    /// Nobody waits for an answer on this stream any more.
+    /// The attempt is stale: the subscriber no longer waits for a response on this stream.
     Late(String),
 }
 
@@ -40,7 +40,8 @@ impl Core {
         self.framework_conns.remove(&conn);
         match refused {
             Refused::ForGood(message) => self.out.fail_framework(conn, message),
-            // By an ERROR a subscriber knows that it is over, which this one is not.
+            // An ERROR would tell the subscriber to stop, but it is still running on a newer
+            // stream.
             Refused::Late(reason) => self.out.close_framework(conn, reason),
         }
     }
@@ -100,7 +101,7 @@ impl Core {
             }
             given => {
                 let id = match given {
-                    // From before this registry; its agents will tell of its tasks.
+                    // The framework predates this registry; its agents will report its tasks.
                     Some(id) => id,
                     None => self.new_framework_id()?,
                 };
@@ -149,15 +150,16 @@ impl Core {
         Ok(())
     }
 
-    /// The framework that this process already is: it subscribed without an id, and comes again
-    /// before it heard the one that it was given.
+    /// The id already assigned to this process, if it subscribed without an id and is retrying
+    /// before it received the assigned one.
     fn given_before(&self, attempt: &Attempt) -> Option<FrameworkId> {
         let mut there = self.frameworks.values().filter(|f| !f.is_removed());
         let framework = there.find(|framework| framework.attempts.is_of(attempt.process))?;
         Some(framework.id.clone())
     }
 
-    /// A known framework comes back on a new stream; a stream that it still has is closed.
+    /// Resubscribes a known framework on a new stream, and closes its previous stream if that is
+    /// still open.
     fn resubscribe(
         &mut self,
         conn: ConnId,
@@ -170,7 +172,8 @@ impl Core {
             .frameworks
             .get_mut(id)
             .ok_or_else(|| format!("framework {id} no longer exists"))?;
-        // One that belongs to nobody yet is its first principal's: the cluster was secured since.
+        // A framework without a principal predates authentication on this cluster. The first
+        // principal to resubscribe becomes its owner.
         let owner = framework.info.principal.as_ref();
         if framework.registered && owner.is_some() && owner != info.principal.as_ref() {
             return Err(Refused::ForGood(format!(
@@ -180,7 +183,8 @@ impl Core {
                 principal(info.principal.as_deref())
             )));
         }
-        // While nobody else is there a process goes on that gave way: it is better than nobody.
+        // A replaced process may resume while no other is connected: that is better than having no
+        // scheduler.
         let taken = framework.conn().is_some();
         match framework.attempts.check(attempt, taken) {
             Ok(()) => {}
@@ -195,7 +199,7 @@ impl Core {
         }
         let previous = framework.state;
         if framework.registered {
-            // Mesos ignores changes of these two: they are part of tasks that run.
+            // Mesos ignores changes to these two fields, because running tasks depend on them.
             info.user.clone_from(&framework.info.user);
             info.checkpoint = framework.info.checkpoint;
         }
@@ -228,7 +232,7 @@ impl Core {
             | FrameworkState::Recovered { until, .. } => {
                 self.timers.cancel(until, Timer::Failover(id.clone()));
             }
-            // Its id is barred, so it cannot get here.
+            // Unreachable: the id of a removed framework is barred.
             FrameworkState::Removed { .. } => {}
         }
         // The new instance does not know the offers of the old one.
@@ -238,7 +242,7 @@ impl Core {
         Ok(())
     }
 
-    /// UPDATE_FRAMEWORK: a framework that stays connected wants something else.
+    /// Handles UPDATE_FRAMEWORK, which changes the subscription of a connected framework.
     pub(in super::super) fn on_update_framework(
         &mut self,
         id: &FrameworkId,
@@ -315,7 +319,8 @@ impl Core {
             let id = format!("{}-{:04}", self.config.info.id, self.next_framework);
             self.next_framework += 1;
             let id = FrameworkId::parse(&id).map_err(|e| e.to_string())?;
-            // Somebody may have subscribed with an id that looks like one of ours.
+            // A framework may have subscribed with its own id in the format that this master
+            // generates.
             if !self.frameworks.contains_key(&id) && !self.barred.contains(&id) {
                 return Ok(id);
             }

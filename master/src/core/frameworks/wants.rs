@@ -1,5 +1,5 @@
-//! What a framework wants to be offered, as it says it on the wire: offer constraints, smallest
-//! bundles, demands.
+//! Parses a framework's offer requirements from the wire: offer constraints, minimum offer sizes
+//! and demands.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,18 +14,19 @@ use allotment_types::{Fixed, Name, Role};
 
 use super::super::text::truncated;
 
-/// The most constraints of one framework over all its roles: a few for each of a thousand apps,
-/// and at 64 KiB a compiled pattern no more than memory can bear.
+/// The maximum number of constraints of one framework across its roles. It allows a few for each of
+/// a thousand apps, and at 64 KiB per compiled pattern still fits in memory.
 const CONSTRAINTS_MAX: usize = 4096;
 /// The longest text or pattern in a constraint, in bytes.
 const TEXT_MAX: usize = 4096;
-/// The most alternatives and names of smallest bundles in one role.
+/// The maximum number of alternatives, and of resource names, in the minimum offer sizes of one
+/// role.
 const QUANTITIES_MAX: usize = 100;
 
-/// The most sizes of tasks that a framework may say to wait in one role.
+/// The maximum number of pending task sizes that a framework may report for one role.
 const PENDING_MAX: usize = 100;
 
-/// Why what a framework wants cannot be understood.
+/// Why a framework's offer requirements are invalid.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub(in super::super) enum WantError {
     #[error(transparent)]
@@ -197,7 +198,7 @@ fn selector_of(kind: i32) -> Option<Selector> {
     }
 }
 
-/// Reads the demand in a REQUEST: the role and what is wanted; `None` in its place ends a demand.
+/// Parses the demand in a REQUEST and returns it with its role. `None` withdraws the role's demand.
 pub(in super::super) fn demand(
     roles: &BTreeSet<Role>,
     request: &mesos::Request,
@@ -222,7 +223,8 @@ pub(in super::super) fn demand(
     ))
 }
 
-/// Reads the tasks that wait, role by role; `None` in their place: the framework no longer says.
+/// Parses the pending tasks of each role. `None` means that the framework has stopped reporting
+/// them for that role.
 pub(in super::super) fn pending(
     roles: &BTreeSet<Role>,
     requests: &[mesos::Request],

@@ -1,6 +1,6 @@
 //! Rejects the launch of a task whose ports cannot be published.
 //!
-//! Other labels never fail a launch. Their faults are listed as problems.
+//! Other labels never fail a launch. Their errors are listed as problems.
 
 use allotment_proto::mesos;
 use allotment_proto::network::PUBLISH;

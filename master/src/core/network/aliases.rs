@@ -1,8 +1,8 @@
-//! Which services answer to a name that is one service's own and others' alias.
+//! Resolves conflicts over a name that is one service's primary name and an alias of others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The services that want each name.
+/// The services that request each name.
 #[derive(Debug, Default)]
 pub(super) struct Names(BTreeMap<String, BTreeSet<(Rank, String)>>);
 
@@ -15,7 +15,8 @@ pub(super) struct Rank {
 }
 
 impl Names {
-    /// Replaces what a service wants, and returns the other services that gain or lose a name.
+    /// Replaces a service's requested names, and returns the other services that gain or lose a
+    /// name.
     pub(super) fn replace(
         &mut self,
         service: &str,
@@ -42,7 +43,7 @@ impl Names {
         affected
     }
 
-    /// The names that a service gets of those that it wants.
+    /// The requested names that a service is granted.
     pub(super) fn won(&self, wanted: &BTreeMap<String, Rank>) -> Vec<String> {
         let won = wanted
             .iter()

@@ -1,5 +1,5 @@
-//! Frameworks' domains. A domain belongs to the principal that has it first, until that principal's
-//! last framework of this name is removed.
+//! Frameworks' domains. A domain belongs to the first principal that claims it, until that
+//! principal's last framework of this name is removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,8 +18,8 @@ const RESERVED: [&str; 4] = ["", "leader", "master", "slave"];
 /// How many frameworks of one name appear in its record.
 const HOSTS_MAX: usize = 16;
 
-/// The shipped frameworks, and how many ports below its own each uses. Other frameworks could take
-/// any service's port by naming it in their URL.
+/// The bundled frameworks, and how many ports each uses below the one in its URL. Other frameworks
+/// are excluded: they could take any service's port by naming it in their URL.
 const COMPONENTS: [(&str, u32); 6] = [
     ("batch", 0),
     ("functions", 0),
@@ -43,7 +43,7 @@ pub(super) struct Domains {
 #[derive(Debug, PartialEq, Eq)]
 struct Entry {
     principal: Principal,
-    /// Its own domain first.
+    /// The requested domains, with the framework's primary domain first.
     wanted: Vec<String>,
     host: Option<String>,
     port: Option<u32>,
@@ -80,7 +80,7 @@ pub(super) fn host_of(text: &str) -> Option<String> {
 }
 
 impl Domains {
-    /// Why a port cannot be published, if a shipped framework serves on it.
+    /// Why a port cannot be published, if a bundled framework listens on it.
     pub(super) fn component_clash(&self, port: Frontend) -> Option<PortClashError> {
         let is_user = |(name, n_below): &&(&str, u32)| {
             let domain = self.domains.get(*name);
@@ -115,7 +115,8 @@ impl Domains {
         all
     }
 
-    /// Adds the frameworks of the registry. Without a stored owner, own names go first.
+    /// Adds the frameworks of the registry. Without a stored owner, a primary domain takes
+    /// precedence over an alias.
     pub(super) fn recover<'a>(
         &mut self,
         frameworks: impl Iterator<Item = (&'a FrameworkId, &'a FrameworkInfo)>,
@@ -180,7 +181,7 @@ impl Domains {
             .collect()
     }
 
-    /// A framework's own domain, or why it has none.
+    /// A framework's primary domain, or the reason why it has none.
     pub(super) fn own(&self, id: &FrameworkId) -> Result<&str, FrameworkDomainError> {
         let entry = self.frameworks.get(id);
         let Some((entry, name)) = entry.and_then(|e| Some((e, e.wanted.first()?))) else {
@@ -217,7 +218,8 @@ impl Domains {
                 domain.owner.clone_from(heir);
                 self.renamed.extend(ids.iter().cloned());
             }
-            // Without a rival, the registry's frameworks show who the owner is.
+            // An uncontested domain needs no stored claim: its owner follows from the registry's
+            // frameworks.
             let claim = (domain.frameworks.len() > 1).then(|| DomainClaim {
                 principal: domain.owner.clone(),
             });

@@ -1,7 +1,7 @@
 //! The network's durable state: keys and values in a reserved namespace of the store.
 //!
-//! It is no registry record of its own, because a master of an older version exits when it reads an
-//! unknown record, and a new leader writes these without any operator's request.
+//! It has no registry record type of its own, because an older master exits when it reads an
+//! unknown record, and a new leader writes this state without any operator request.
 
 use std::collections::BTreeMap;
 
@@ -17,33 +17,34 @@ pub const NAMESPACE: &str = "allotment/network";
 
 /// Keeps one commit far below the size of a log entry.
 const BATCH_MAX: usize = 100;
-/// A commit ends with the value that exceeds this.
+/// A commit ends with the value that takes its size past this limit.
 const BATCH_BYTES: usize = 512 * 1024;
 
-/// A value, whose key is `PREFIX` and a name.
+/// A stored value, whose key is `PREFIX` followed by a name.
 pub(super) trait Stored: Message + Default {
     const PREFIX: &'static str;
 }
 
-/// By agent id.
+/// An agent's report and subnet, keyed by agent id.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct AgentClaim {
     /// Its last report, without `routed` and `problems`.
     #[prost(message, required, tag = "1")]
     pub(super) report: allot::NetworkReport,
-    /// The first address of the /24 that is set aside for it.
+    /// The first address of the /24 that is reserved for the agent.
     #[prost(fixed32, optional, tag = "2")]
     pub(super) subnet: Option<u32>,
 }
 
-/// By domain. It is stored only while several principals ask for the domain.
+/// A domain's owner, keyed by domain. It is stored only while several principals request the
+/// domain.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct DomainClaim {
     #[prost(string, optional, tag = "1")]
     pub(super) principal: Option<String>,
 }
 
-/// By the service's name.
+/// A service's virtual IP, aliases and ports, keyed by service name.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct ServiceClaim {
     #[prost(fixed32, optional, tag = "1")]
@@ -53,14 +54,14 @@ pub(super) struct ServiceClaim {
     pub(super) domain: String,
     #[prost(string, required, tag = "3")]
     pub(super) role: String,
-    /// A task that it has or had in that role, for access control.
+    /// A current or former task of the service in that role, for access control.
     #[prost(string, required, tag = "4")]
     pub(super) task_id: String,
     #[prost(string, repeated, tag = "5")]
     pub(super) aliases: Vec<String>,
     #[prost(message, repeated, tag = "6")]
     pub(super) ports: Vec<PortClaim>,
-    /// Since when it has no tasks, in nanoseconds since the Unix epoch.
+    /// When the service lost its last task, in nanoseconds since the Unix epoch.
     #[prost(uint64, optional, tag = "7")]
     pub(super) unused_since: Option<u64>,
 }
@@ -75,26 +76,26 @@ pub(super) struct PortClaim {
     pub(super) domain: String,
     #[prost(string, required, tag = "3")]
     pub(super) team: String,
-    /// Since when no task serves it, in nanoseconds since the Unix epoch.
+    /// When the last task stopped serving the port, in nanoseconds since the Unix epoch.
     #[prost(uint64, optional, tag = "4")]
     pub(super) unused_since: Option<u64>,
 }
 
-/// By the id of the framework that declares services.
+/// A zone, keyed by the id of the framework that declares services.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct ZoneClaim {
     #[prost(string, required, tag = "1")]
     pub(super) name: String,
     #[prost(message, required, tag = "2")]
     pub(super) range: allot::Ipv4Range,
-    /// Whether each was granted.
+    /// Whether the name and the range, respectively, were granted.
     #[prost(bool, required, tag = "3")]
     pub(super) has_name: bool,
     #[prost(bool, required, tag = "4")]
     pub(super) has_range: bool,
 }
 
-/// By `FRAMEWORK/KEY`: a declared service, with the virtual IP and the ports that it was granted.
+/// A declared service with its granted virtual IP and ports, keyed by `FRAMEWORK/KEY`.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct DeclaredClaim {
     #[prost(message, required, tag = "1")]

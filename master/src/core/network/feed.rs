@@ -13,9 +13,9 @@ use super::Network;
 use super::table::Table;
 use super::{NetworkAction, TaskKey, range_to_wire};
 
-/// The least time between two batches. A change after a quiet time goes out at once.
+/// The minimum interval between two batches. A change after an idle period is sent immediately.
 const BATCH_INTERVAL: Duration = Duration::from_millis(10);
-/// The longest that a kill waits for agents. A slow agent must not hold up a deployment.
+/// The maximum time that a kill waits for agents. A slow agent must not block a deployment.
 const KILL_DELAY_MAX: Duration = Duration::from_secs(1);
 /// The bytes of snapshots after which further new subscribers wait for the next batch.
 const SNAPSHOT_BUDGET: usize = 4 * 1024 * 1024;

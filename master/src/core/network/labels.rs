@@ -19,14 +19,14 @@ const PUBLISHED_MAX: usize = 64;
 /// A port that clients connect to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
 pub(in crate::core) struct Frontend {
-    /// On every agent. Otherwise it is on its service's virtual IP.
+    /// Whether the port is open on every agent. Otherwise it is on its service's virtual IP.
     #[prost(bool, required, tag = "1")]
     pub(super) is_published: bool,
     #[prost(uint32, required, tag = "2")]
     pub(super) port: u32,
     #[prost(bool, required, tag = "3")]
     pub(super) is_udp: bool,
-    /// Of a published port: a loopback address, or 0 for all addresses.
+    /// For a published port: a loopback address, or 0 for all addresses.
     #[prost(fixed32, required, tag = "4")]
     pub(super) address: u32,
 }
@@ -77,7 +77,7 @@ pub(super) struct Publish {
     pub(super) target: u32,
 }
 
-/// What a `VIP_` label names.
+/// The name or address in a `VIP_` label.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Vip {
     Named(String),
@@ -221,7 +221,7 @@ pub(super) fn vip(label: &mesos::Label) -> Result<(Vip, u32), ServiceLabelError>
     })
 }
 
-/// A name with each of its parts as a DNS label. `None` if nothing is left, or too much.
+/// Converts each part of a name to a DNS label. `None` if the result is empty or too long.
 pub(super) fn dotted(name: &str) -> Option<String> {
     let parts = name.split('.').take(NAME_LEN_MAX).map(dns_label);
     let name = Vec::from_iter(parts.filter(|part| !part.is_empty())).join(".");

@@ -1,4 +1,5 @@
-//! One task as a member of the network: what it asks for, what it got, and whether it is ready.
+//! One task as a member of the network: its requested configuration, granted memberships and
+//! readiness.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -18,7 +19,7 @@ use super::{Problem, TaskKey};
 /// The parent domain of the names from `VIP_` labels, as in DC/OS.
 const L4LB: &str = "l4lb.thisdcos.directory";
 
-/// How far a task has come. Updates may arrive late, so it never goes back.
+/// A task's lifecycle stage. Updates may arrive late, so the stage never moves backwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
     Starting,
@@ -40,12 +41,14 @@ pub(super) struct Member {
     pub(super) is_probed_ready: Option<bool>,
     /// Whether its framework considers it ready.
     pub(super) verdict: Option<bool>,
-    /// An earlier leader launched it, and may have had its framework's verdict.
+    /// Whether an earlier leader launched the task, and so may have received its framework's
+    /// readiness decision.
     pub(super) is_recovered: bool,
     /// `None` while it holds no resources.
     pub(super) memberships: Option<Vec<Membership>>,
     pub(super) problems: Vec<Problem>,
-    /// The revision that withdraws it as a backend, and until when a kill waits for that.
+    /// The revision that withdraws the task as a backend, and the deadline until which a kill waits
+    /// for it.
     pub(super) withdrawal: Option<(u64, Timestamp)>,
 }
 
@@ -94,7 +97,7 @@ pub(super) enum Unready {
     Unhealthy,
     NotReady,
     Denied,
-    /// Agents keep what they knew.
+    /// Agents keep the last readiness that they received.
     Unknown,
 }
 
@@ -171,7 +174,7 @@ impl Member {
         })
     }
 
-    /// Joins the services that its labels name, and returns what does not work.
+    /// Joins the services named in the task's labels, and returns any problems.
     pub(super) fn join(
         &mut self,
         (key, role): (&TaskKey, &str),
@@ -256,7 +259,8 @@ pub(super) fn vip_service(vip: &Vip, domain: &str) -> String {
     }
 }
 
-/// What the service labels ask for, if all their names lie in the framework's domain.
+/// The membership that the service labels request, if all their names are in the framework's
+/// domain.
 pub(super) fn service_membership(
     labels: &ServiceLabels,
     domain: &str,

@@ -91,7 +91,7 @@ impl NetworkConfig {
 
 type TaskKey = (FrameworkId, TaskId);
 
-/// Something that does not work.
+/// A network problem to report to the operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Problem {
     /// As in `NetworkProblem.kind`.
@@ -145,7 +145,7 @@ pub(super) struct Network {
     awaited: BTreeSet<AgentId>,
     /// Frameworks' readiness decisions about tasks on such agents.
     early_verdicts: BTreeMap<TaskKey, bool>,
-    /// Tasks with problems. They ask again when a port or virtual IP is released.
+    /// Tasks with problems. They retry when a port or virtual IP is released.
     troubled: BTreeSet<TaskKey>,
     writes: Writes,
     /// Why the last commit failed.
@@ -252,7 +252,8 @@ impl Network {
         if std::mem::take(&mut self.declared.has_released) {
             self.retry_after_release(cluster);
         }
-        // Tasks that ask again can change services, but release nothing: this ends in two rounds.
+        // Tasks that retry can change services but release nothing, so this loop ends within two
+        // rounds.
         while self.services.is_unsettled() {
             let settled = self
                 .services
@@ -267,7 +268,7 @@ impl Network {
         self.settle_peers(cluster);
     }
 
-    /// A port or a virtual IP has become free.
+    /// Retries declarations and tasks with problems after a port or virtual IP is released.
     fn retry_after_release(&mut self, cluster: ClusterTables<'_>) {
         self.retry_declared(cluster);
         for (framework, task) in self.troubled.clone() {

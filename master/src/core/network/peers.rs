@@ -52,7 +52,8 @@ impl Network {
         self.send_due_kills(cluster);
     }
 
-    /// An agent is unreachable. It keeps its subnet, because its containers may still run.
+    /// Withdraws an unreachable agent. It keeps its subnet, because its containers may still be
+    /// running.
     pub(in super::super) fn withdraw_peer(&mut self, cluster: ClusterTables<'_>, id: &AgentId) {
         self.unsubscribe_peer(cluster, id);
         self.table.remove_peer(id);

@@ -14,12 +14,14 @@ use super::labels::Frontend;
 
 /// How long a service without tasks keeps its virtual IP. Proxies resolve a name once, at startup.
 pub(super) const VIP_KEPT: Duration = Duration::from_secs(24 * 3600);
-/// How long an unused port of a `VIP_` label stays its team's: longer than any restart backoff.
+/// How long an unused port of a `VIP_` label stays reserved for its team: longer than any restart
+/// backoff.
 const VIP_PORT_KEPT: Duration = Duration::from_secs(3600);
-/// How long an unused published port stays its framework's. Every agent keeps it bound meanwhile.
+/// How long an unused published port stays reserved for its framework. Every agent keeps it bound
+/// meanwhile.
 const PUBLISHED_KEPT: Duration = Duration::from_secs(60);
 
-/// What one task asks of one service, or what it got.
+/// The aliases and ports that one task requests from one service, or was granted.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Membership {
     /// A DNS name, or the address of a literal virtual IP.
@@ -40,10 +42,10 @@ pub(super) struct Applicant<'a> {
 pub(super) struct Service {
     pub(super) claim: ServiceClaim,
     pub(super) members: BTreeSet<TaskKey>,
-    /// The names that it answers to.
+    /// The names that resolve to the service.
     pub(super) names: Vec<String>,
     pub(super) wanted: BTreeMap<String, Rank>,
-    /// How many members ask for each.
+    /// How many members request each alias.
     pub(super) alias_uses: BTreeMap<String, usize>,
     pub(super) port_uses: BTreeMap<Frontend, usize>,
     pub(super) saved: Option<ServiceClaim>,
@@ -82,7 +84,7 @@ impl Service {
         self.members.insert(task.key.clone());
     }
 
-    /// Starts or stops the clocks of the service and its ports.
+    /// Starts or stops the expiry timers of the service and its ports.
     pub(super) fn note_use(&mut self, now: Timestamp, is_complete: bool) {
         let note = |since: &mut Option<u64>, is_used: bool| {
             let unused = since.or_else(|| is_complete.then(|| now.as_nanos()));

@@ -39,7 +39,7 @@ pub(super) struct Services {
 
 #[derive(Debug, Default)]
 pub(super) struct Settled {
-    /// Tasks whose service has other names or another virtual IP now.
+    /// Tasks whose service's names or virtual IP have changed.
     pub(super) outdated: Vec<TaskKey>,
     pub(super) has_released: bool,
 }
@@ -127,7 +127,8 @@ impl Services {
         })
     }
 
-    /// Adds a task to a service. Returns what it got, and notes why it did not get the rest.
+    /// Adds a task to a service. Returns the granted membership, and records a problem for each
+    /// part that was denied.
     pub(super) fn join(
         &mut self,
         task: Applicant<'_>,
@@ -276,7 +277,8 @@ impl Services {
         !self.touched.is_empty()
     }
 
-    /// Releases what has expired, and writes the touched services to the table and the store.
+    /// Releases expired ports and services, and writes the changed services to the table and the
+    /// store.
     pub(super) fn settle(
         &mut self,
         now: Timestamp,

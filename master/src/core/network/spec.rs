@@ -1,4 +1,4 @@
-//! What a task's description says about its names and ports.
+//! The names and ports that a task's description specifies.
 
 use allotment_proto::mesos;
 use allotment_proto::mesos::container_info::docker_info::Network as DockerNetwork;
@@ -13,13 +13,14 @@ const PORTS_MAX: usize = 128;
 /// The most `VIP_` labels of one task. Each protocol counts.
 const VIPS_MAX: usize = 64;
 
-/// The parts of a description that matter here, from a launch or from a registration.
+/// The network-related parts of a task's description, from a launch or from an agent's
+/// registration.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Described<'a> {
     pub(super) name: &'a str,
     pub(super) labels: Option<&'a mesos::Labels>,
     pub(super) discovery: Option<&'a mesos::DiscoveryInfo>,
-    /// The task's, and its executor's.
+    /// The containers of the task and of its executor.
     pub(super) containers: [Option<&'a mesos::ContainerInfo>; 2],
     pub(super) has_health_check: bool,
     pub(super) resources: &'a Resources,
@@ -36,7 +37,7 @@ impl<'a> Described<'a> {
             && self.resources.ports().is_empty()
     }
 
-    /// The container that asks for a network of its own, by the agent's rules.
+    /// The container that requests its own network, determined by the same rules as on the agent.
     fn own_network(&self) -> Option<&'a mesos::ContainerInfo> {
         self.containers.into_iter().flatten().find(|container| {
             let named = container.network_infos.first().map(|info| info.name());
@@ -62,11 +63,11 @@ pub(super) struct Port {
     /// As a DNS label.
     pub(super) name: Option<String>,
     pub(super) is_udp: bool,
-    /// On the container's own address.
+    /// The port on the container's own address.
     pub(super) inside: Option<u32>,
-    /// On the agent's address.
+    /// The port on the agent's address.
     pub(super) host: Option<u32>,
-    /// On the virtual IP of the task's service, if a label sets it.
+    /// The port on the virtual IP of the task's service, if a label sets it.
     pub(super) declared: Option<u32>,
     /// From its `VIP_` labels.
     pub(super) vips: Vec<(Vip, u32)>,
@@ -130,7 +131,7 @@ impl Spec {
         spec
     }
 
-    /// The host port that leads to this port of its container.
+    /// The host port that is mapped to this container port.
     pub(super) fn mapped(&self, inside: u32, is_udp: bool) -> Option<u32> {
         let mut mappings = self.mappings.iter();
         let found = mappings.find(|m| m.inside == inside && m.is_udp == is_udp);

@@ -1,4 +1,4 @@
-//! Agents' network reports, and the subnet that is set aside for each.
+//! Agents' network reports, and the subnet reserved for each agent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use super::durable::{self, AgentClaim, Writes};
 use super::{NetworkConfig, overlap, range_from_wire};
 
 const PREFIX_LEN: u8 = 24;
-/// These bound what one report costs.
+/// These limits bound the cost of one report.
 const ROUTED_MAX: usize = 4096;
 const PROBLEMS_MAX: usize = 64;
 
@@ -96,7 +96,7 @@ impl Subnets {
         self.agents.get(id)?.assigned
     }
 
-    /// The subnets that are set aside.
+    /// The reserved subnets.
     pub(super) fn all(&self) -> impl Iterator<Item = Ipv4Net> {
         self.holders.keys().copied()
     }
@@ -132,7 +132,8 @@ impl Subnets {
         }
     }
 
-    /// Reviews one touched agent. Returns it, and whether its assigned subnet and its fault changed.
+    /// Re-evaluates one changed agent. Returns its id, and whether its assigned subnet and its
+    /// fault changed.
     pub(super) fn settle_next(&mut self, writes: &mut Writes) -> Option<(AgentId, bool, bool)> {
         let id = self.touched.pop_first()?;
         let Some(entry) = self.agents.get(&id) else {
@@ -140,7 +141,7 @@ impl Subnets {
             return Some((id, false, false));
         };
         let (subnet, fault) = self.choose(&id, entry);
-        // Who had it set aside, but has not configured it, gets another.
+        // An agent that had the subnet reserved, but has not configured it, gets another.
         for rival in Vec::from_iter(
             subnet
                 .into_iter()
@@ -174,7 +175,8 @@ impl Subnets {
         Some((id, has_moved, is_new_fault))
     }
 
-    /// Keeps the configured subnet if nobody else has configured it, or else the assigned one.
+    /// Keeps the configured subnet if no other agent has configured it, and otherwise the assigned
+    /// one.
     fn choose(&self, id: &AgentId, entry: &Entry) -> (Option<Ipv4Net>, Option<Fault>) {
         let in_vips = |subnet| {
             self.vip_ranges
@@ -211,7 +213,7 @@ impl Subnets {
         }
     }
 
-    /// The other agents that hold a subnet, if this one cannot have it too.
+    /// The other agents that hold a subnet and cannot share it with this agent.
     fn rivals<'a>(
         &'a self,
         id: &'a AgentId,

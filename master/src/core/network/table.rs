@@ -8,7 +8,8 @@ use allotment_proto::allot::{
 use allotment_types::AgentId;
 use prost::Message;
 
-/// A message ends after the row that exceeds this. It stays far below the limit of agents' streams.
+/// A message ends after the row that takes its size past this limit, which is far below the message
+/// limit of agents' streams.
 const CHUNK_LEN: usize = 256 * 1024;
 
 #[derive(Debug, Default)]
@@ -19,7 +20,7 @@ struct Rows<T> {
 }
 
 impl<T: PartialEq> Rows<T> {
-    /// Returns whether the row changed. Changes are remembered only if `is_watched`.
+    /// Returns whether the row changed. Changes are tracked only if `is_watched`.
     fn set(&mut self, key: &str, row: Option<T>, is_watched: bool) -> bool {
         if self.rows.get(key) == row.as_ref() {
             return false;
@@ -51,9 +52,9 @@ pub(super) struct Table {
     endpoints: Rows<NetworkEndpoint>,
     services: Rows<NetworkService>,
     records: Rows<NetworkRecord>,
-    /// Removed endpoints that wait for the slow lane.
+    /// Removed endpoints that wait for the next batch of plain tasks.
     late: BTreeSet<String>,
-    /// Until it is complete: the agents whose stale rows a subscriber can drop.
+    /// Until the table is complete: the agents whose stale rows a subscriber can drop.
     departed: BTreeSet<String>,
     is_complete: bool,
     has_become_complete: bool,
@@ -61,7 +62,7 @@ pub(super) struct Table {
 }
 
 impl Table {
-    /// Starts or stops remembering changes.
+    /// Starts or stops tracking changes.
     pub(super) fn watch(&mut self, is_watched: bool) {
         self.is_watched = is_watched;
         if !is_watched {
@@ -193,7 +194,7 @@ impl Table {
     }
 }
 
-/// Spreads one update over several messages.
+/// Splits one update into several messages.
 struct Chunks {
     full: Vec<NetworkUpdate>,
     open: NetworkUpdate,

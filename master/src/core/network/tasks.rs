@@ -21,11 +21,12 @@ use super::{NetworkAction, TaskKey, endpoint, peers};
 
 /// How long a plain task runs before it gets a name.
 const SLOW_DELAY: Duration = Duration::from_secs(1);
-/// The least time between two batches of plain tasks.
+/// The minimum interval between two batches of plain tasks.
 const SLOW_INTERVAL: Duration = Duration::from_millis(500);
 /// A table of this size takes no more plain tasks, so that a snapshot fits an agent's outbox.
 pub(super) const PLAIN_ENDPOINTS_MAX: usize = 100_000;
-/// The most task ids in one readiness call, and the most that are kept for unknown tasks.
+/// The maximum number of task ids in one readiness call, and of readiness decisions kept for
+/// unknown tasks.
 const VERDICTS_MAX: usize = 100_000;
 
 /// Plain tasks that have started or ended, oldest first.
@@ -46,7 +47,7 @@ impl SlowLane {
     }
 }
 
-/// A task as its agent reports it, or as the master remembers it.
+/// Describes a task from its agent's report, or from the master's stored details.
 fn described<'a>(task: &'a Task, details: &'a mesos::Task, agent: &'a Agent) -> Described<'a> {
     let executor = (task.executor.clone())
         .and_then(|id| agent.executors.get(&(task.grant.framework.clone(), id)));
@@ -125,7 +126,8 @@ impl Network {
         }
     }
 
-    /// A task that is no member is running.
+    /// Adds a running task that is not yet a member: immediately if it is a declared endpoint,
+    /// otherwise after a delay if an agent is subscribed.
     pub(in super::super) fn name_later(
         &mut self,
         cluster: ClusterTables<'_>,
@@ -275,7 +277,7 @@ impl Network {
         Ok(())
     }
 
-    /// Asks again for all that a member's labels name.
+    /// Makes a member leave its services and request everything in its labels again.
     pub(super) fn rejoin(
         &mut self,
         cluster: ClusterTables<'_>,

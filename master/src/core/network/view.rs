@@ -219,13 +219,14 @@ impl Network {
                     Vec::from_iter(each).join(", ")
                 )
             }
-            // It was most likely removed on purpose, so it is no problem of the cluster.
+            // The service was most likely removed on purpose, so it is listed as a problem only
+            // when it is queried.
             (None, Some(_)) if is_asked_for => {
                 "no ready backends, so connections are refused (it has no tasks); start an \
                  instance, unless you removed the service"
                     .to_owned()
             }
-            // Or its agents have not re-registered yet.
+            // The service was removed, or its agents have not re-registered yet.
             (None, _) => return problems,
         };
         problems.push(problem("backends", message));

@@ -10,14 +10,15 @@ use super::error::VipAssignmentError;
 
 #[derive(Debug)]
 pub(super) struct Vips {
-    /// Every range that may hold one.
+    /// Every range that may hold a virtual IP.
     ranges: Vec<Ipv4Net>,
     /// The range to allocate from.
     pool: Ipv4Net,
     /// The service of each address.
     holders: BTreeMap<u32, String>,
     n_free: u32,
-    /// Moves on through the pool, so that a released address is reused as late as possible.
+    /// The next address to try. It advances through the pool, so that a released address is reused
+    /// as late as possible.
     next: u32,
 }
 

@@ -1,9 +1,9 @@
-//! What people hear of offers.
+//! Cluster events about offers.
 //!
-//! A busy framework answers thousands of offers a second. People hear of the first at once, with
-//! whatever the same turn brought, and then of each framework and each fate at most every [`QUIET`]
-//! with one event that sums up. Nothing is left out of the sums. What frameworks themselves hear is
-//! not touched by any of this.
+//! A busy framework responds to thousands of offers a second. The first is published immediately,
+//! together with any others from the same turn. After that, each framework and outcome gets at most
+//! one summary event every [`QUIET`]. The summaries count every offer. The events sent to
+//! frameworks themselves are not affected.
 
 use std::time::Duration;
 
@@ -11,29 +11,29 @@ use allotment_types::{AgentId, Fixed, Resources, Timestamp};
 
 use crate::core::text::brief;
 
-/// Between two events of one framework and fate: often enough to follow by eye, and fifty events a
-/// second at most.
+/// The minimum interval between two events of one framework and outcome: frequent enough to follow
+/// by eye, and at most fifty events a second.
 const QUIET: Duration = Duration::from_millis(100);
 
-/// What can happen to an offer, in the words of Mesos.
+/// The outcome of an offer, in Mesos terms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in super::super) enum Fate {
-    /// It went out.
+    /// The offer was sent.
     Sent,
-    /// Some of it, or none, was used for this many tasks.
+    /// The offer was accepted and used for this many tasks, possibly none.
     Accepted { n_tasks: usize },
-    /// It came back unused, and is withheld for this long.
+    /// The offer was returned unused, and is filtered for this long.
     Declined { refuse_for: Duration },
-    /// It was taken back because the agent left or the resources are needed.
+    /// The offer was rescinded because the agent left or the resources are needed.
     Rescinded,
-    /// It was taken back unanswered, and is withheld for this long.
+    /// The offer timed out without a response, and is filtered for this long.
     Expired { refuse_for: Duration },
 }
 
-/// What happened to offers of one framework since people last heard of them.
+/// The outcomes of one framework's offers since its last published events.
 #[derive(Debug, Default)]
 pub(in super::super) struct OfferNews {
-    /// One for each kind of fate, in the order in which they first came.
+    /// One entry for each kind of outcome, in order of first occurrence.
     fates: Vec<OneFate>,
 }
 
@@ -46,17 +46,17 @@ struct OneFate {
 
 #[derive(Debug)]
 struct Sum {
-    /// The first, with its number of tasks summed up and the longest time it is withheld.
+    /// The first outcome, with the total number of tasks and the longest filter duration.
     fate: Fate,
     n_offers: usize,
     amount: Amount,
-    /// When all were of one agent: which, and what people call it.
+    /// The agent's id and hostname, if all offers were for one agent.
     agent: Option<(AgentId, String)>,
 }
 
 impl OfferNews {
-    /// Adds offers of one agent, which people call `hostname`. Returns when people are to hear of
-    /// it, unless that is known.
+    /// Adds offers for one agent, whose display name is `hostname`. Returns when the event is due,
+    /// unless it is already scheduled.
     pub(in super::super) fn add(
         &mut self,
         now: Timestamp,
@@ -94,7 +94,7 @@ impl OfferNews {
     pub(in super::super) fn take_due(&mut self, now: Timestamp, name: &str) -> Vec<OfferSummary> {
         let mut due = Vec::new();
         for one in &mut self.fates {
-            // The others have timers of their own.
+            // Outcomes that are not due yet have their own timers.
             if one.quiet_until > now {
                 continue;
             }
@@ -121,13 +121,13 @@ pub(in super::super) struct OfferSummary {
     pub(in super::super) message: String,
 }
 
-/// What the offers of a sum held.
+/// The resources of the offers in a summary.
 #[derive(Debug)]
 enum Amount {
-    /// Of one offer everything.
+    /// All resources of a single offer.
     One(Resources),
-    /// Of several their CPUs and memory. As numbers: a bundle for each of ten thousand offers
-    /// would cost as much as the offers.
+    /// The CPUs and memory of several offers, as plain numbers: a bundle for each of ten thousand
+    /// offers would cost as much as the offers.
     Several { cpus: Fixed, mem: Fixed },
 }
 
@@ -190,7 +190,7 @@ impl Sum {
         }
     }
 
-    /// For people, about the framework called `name`.
+    /// The human-readable event message for the framework called `name`.
     fn sentence(&self, name: &str) -> String {
         let (n_offers, resources) = (&self.n_offers, brief(&self.amount.resources()));
         let place = match &self.agent {

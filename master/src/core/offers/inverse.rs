@@ -1,6 +1,6 @@
-//! Inverse offers: frameworks are asked to leave an agent before it goes away.
+//! Inverse offers: frameworks are asked to vacate an agent before it becomes unavailable.
 //!
-//! What they answer is a hint for the operator; nothing is killed because of it (Mesos:
+//! Their responses are a hint for the operator, and never cause a task to be killed (Mesos:
 //! `maintenance.md`).
 
 use std::collections::BTreeMap;
@@ -15,25 +15,25 @@ use crate::core::agents::agent::Agent;
 use crate::core::out::event_of;
 use crate::core::tables::ClusterTables;
 
-/// What a framework said.
+/// A framework's decision on an inverse offer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in super::super) enum Said {
-    /// Nothing yet.
+    /// The framework has not responded yet.
     Asked,
-    /// It will have left by then.
+    /// The framework will vacate the agent in time.
     Accepted,
-    /// It would rather stay.
+    /// The framework prefers to stay on the agent.
     Declined,
 }
 
-/// What a framework said, and when.
+/// A framework's decision on an inverse offer, with its time.
 #[derive(Debug, Clone, Copy)]
 pub(in super::super) struct Answer {
     said: Said,
     since: Timestamp,
 }
 
-/// The inverse offers that await an answer; they are numbered together with offers.
+/// The outstanding inverse offers. They share their numbering with offers.
 #[derive(Debug, Default)]
 pub(super) struct InverseOffers(BTreeMap<u64, (FrameworkId, AgentId)>);
 
@@ -121,7 +121,7 @@ impl Offers {
         event
     }
 
-    /// The inverse offers that await an answer.
+    /// The outstanding inverse offers.
     pub(in super::super) fn outstanding_inverse_offers(
         &self,
         cluster: ClusterTables<'_>,
@@ -159,7 +159,7 @@ pub(in super::super) fn answer_views(
     agent.answers.iter().map(view).collect()
 }
 
-/// Writes a planned absence.
+/// Converts an unavailability to its wire format.
 pub(in super::super) fn unavailability_to_wire(
     unavailability: Unavailability,
 ) -> mesos::Unavailability {

@@ -29,17 +29,19 @@ use super::frameworks::framework::Framework;
 use super::out::event_of;
 use inverse::{InverseOffers, unavailability_to_wire};
 
-/// One OFFERS event carries about this many bytes of offers at most; clients refuse records
-/// above 4 MiB.
+/// The approximate maximum size of the offers in one OFFERS event; clients reject records above 4
+/// MiB.
 const EVENT_BYTES_MAX: usize = 1024 * 1024;
 
-/// How long an unused offer is withheld when the framework does not say (Mesos: 5 s). Without
-/// it, the same framework, still lowest in dominant share, would get it back on every round.
+/// How long an unused offer is filtered if the framework sets no duration (Mesos: 5 s).
+///
+/// Without a filter, the same framework, still lowest in dominant share, would get the offer back
+/// on every round.
 const REFUSE_DEFAULT: Duration = Duration::from_secs(5);
-/// The longest a filter lasts (Mesos: 365 days).
+/// The maximum duration of a filter (Mesos: 365 days).
 const REFUSE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// What a round sends to each framework.
+/// The offers and plan updates that a round sends to each framework.
 pub(super) type Outgoing = BTreeMap<FrameworkId, RoundNews>;
 
 #[derive(Debug, Default)]
@@ -72,19 +74,20 @@ pub(super) struct Offers {
     /// Offers are numbered; on the wire `<masterId>-O<number>`.
     prefix: String,
     next: u64,
-    /// The first number that the step under way may give.
+    /// The first offer number that the current step may assign.
     first_fresh: u64,
-    /// Every offer stands equally long, so the first one expires first.
+    /// All offers have the same timeout, so the first one expires first.
     outstanding: BTreeMap<u64, Offer>,
     inverse: InverseOffers,
     timeout: Duration,
     coalesce: Duration,
     interval: Duration,
-    /// There is news that a round should look at.
+    /// Whether a change requires an allocation round.
     wanted: bool,
-    /// Since when, from the end of the step that brought the news.
+    /// When the round was first requested, measured at the end of the requesting step.
     wanted_since: Option<Timestamp>,
-    /// The last round is not over: it goes on as soon as the inputs that wait were taken.
+    /// Whether the last round is unfinished. It continues as soon as the queued inputs are
+    /// processed.
     unfinished: bool,
     last_round: Option<Timestamp>,
 }
@@ -142,7 +145,7 @@ impl Offers {
     /// The number of an offer id of this master run.
     pub(super) fn number(&self, id: &str) -> Option<u64> {
         let digits = id.strip_prefix(&self.prefix)?;
-        // One id, one spelling: `+7` and `007` are no offers.
+        // An id has only one valid spelling: `+7` and `007` are not offers.
         if !digits.starts_with(|c: char| c.is_ascii_digit())
             || (digits.len() > 1 && digits.starts_with('0'))
         {
@@ -152,14 +155,14 @@ impl Offers {
     }
 
     pub(super) fn id(&self, number: u64) -> String {
-        // In one piece: a round names ten thousand of them.
+        // Allocate once: a round formats ten thousand ids.
         let mut id = String::with_capacity(self.prefix.len() + 20);
         id.push_str(&self.prefix);
         let _ = write!(id, "{number}");
         id
     }
 
-    /// Another step begins.
+    /// Marks the start of a step.
     pub(super) fn begin_step(&mut self) {
         self.first_fresh = self.next;
     }
@@ -170,13 +173,13 @@ impl Offers {
         }
     }
 
-    /// What the latest step offered.
+    /// The offers made in the latest step.
     pub(super) fn fresh(&self) -> impl Iterator<Item = (u64, &Offer)> {
         let fresh = self.outstanding.range(self.first_fresh..);
         fresh.map(|(number, offer)| (*number, offer))
     }
 
-    /// A number that no offer had yet.
+    /// Returns an unused offer number.
     pub(super) fn next_number(&mut self) -> u64 {
         let number = self.next;
         self.next += 1;
@@ -189,13 +192,13 @@ impl Offers {
             .map(|(_, offer)| offer.expires_at)
     }
 
-    /// An offer that should have been answered by `now`, the oldest first.
+    /// The oldest offer, if it has expired by `now`.
     pub(super) fn first_expired(&self, now: Timestamp) -> Option<u64> {
         let (number, offer) = self.outstanding.first_key_value()?;
         (offer.expires_at <= now).then_some(*number)
     }
 
-    /// Asks for a round; news in quick succession share one.
+    /// Requests an allocation round. Changes in quick succession share one round.
     pub(super) fn want_round(&mut self) {
         self.wanted = true;
     }

@@ -1,6 +1,7 @@
-//! Operations on reservations and volumes: from what resources are to what they become.
+//! Validates operations on reservations and volumes, and derives their resource conversions.
 //!
-//! Rules after Mesos' `validation.cpp`. What becomes of the books is `accept`'s and `reserve`'s.
+//! The rules follow Mesos' `validation.cpp`. `accept` and `reserve` apply the conversions to the
+//! master's state.
 
 mod resize;
 
@@ -10,17 +11,18 @@ use allotment_types::resources::{Reservation, ReservationKind};
 use allotment_types::{Lot, Resources, Role, Shortfall, Value};
 use prost::Message;
 
-/// The longest operation: what it makes is kept in the registry and said in every offer.
+/// The maximum size of an operation. Its result is stored in the registry and included in every
+/// offer.
 const OPERATION_LEN_MAX: usize = 1024 * 1024;
 
-/// A change of resources that leaves their amounts alone.
+/// A change of resources that preserves their amounts.
 #[derive(Debug, Clone, PartialEq)]
 pub(in super::super) struct Conversion {
     pub(in super::super) from: Resources,
     pub(in super::super) to: Resources,
 }
 
-/// Who wants the change.
+/// The framework or operator that requests an operation.
 #[derive(Debug, Clone, Copy)]
 pub(in super::super) struct Asker<'a> {
     /// The role that the resources are allocated to; `None`: an operator.
@@ -31,7 +33,7 @@ pub(in super::super) struct Asker<'a> {
 }
 
 impl Asker<'_> {
-    /// Whoever runs the cluster.
+    /// The cluster operator.
     pub(in super::super) const OPERATOR: Self = Self {
         role: None,
         principal: None,
@@ -40,7 +42,7 @@ impl Asker<'_> {
     };
 }
 
-/// Why an operation cannot be done.
+/// Why an operation cannot be applied.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub(in super::super) enum OperationFault {
     #[error(transparent)]
@@ -112,7 +114,7 @@ pub(in super::super) enum OperationFault {
     Allocator(String),
 }
 
-/// A volume or MOUNT disk was named with another size than it has.
+/// A volume or MOUNT disk was specified with a size other than its actual one.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[error(
     "disk{lot} has {size} MiB and cannot be split, but {named} MiB are specified; specify it \
@@ -138,7 +140,7 @@ pub(in super::super) fn whole(named: &Resources, total: &Resources) -> Result<()
     Ok(())
 }
 
-/// Rejects a resize on an agent that would take it for a new volume and delete the data.
+/// Rejects a resize on an agent that would mistake it for a new volume and delete the data.
 pub(in super::super) fn check_agent(
     operation: &Operation,
     can_resize: bool,
@@ -158,8 +160,8 @@ impl OperationFault {
     }
 }
 
-/// What an operation turns into what, as far as can be told without looking at what is there.
-/// `total` is everything the agent has.
+/// The conversion that an operation requests, without checking that its source resources are
+/// available. `total` is the agent's total resources.
 pub(in super::super) fn conversion(
     operation: &Operation,
     asker: Asker<'_>,
@@ -222,7 +224,7 @@ fn read(wire: &[allotment_proto::mesos::Resource]) -> Result<Resources, Operatio
     Ok(resources)
 }
 
-/// The same without the innermost reservation of each.
+/// The same resources, each without its innermost reservation.
 fn popped(resources: &Resources) -> Resources {
     resources.relotted(|lot| {
         lot.with(|info| {
@@ -286,8 +288,10 @@ fn reserve(asker: Asker<'_>, from: Resources, to: Resources) -> Result<Conversio
     Ok(Conversion { from, to })
 }
 
-/// A framework cannot reserve or create in another principal's name. Unlike in Mesos it may name
-/// none, because on a secured cluster it has a principal without having set one.
+/// Checks that a framework does not reserve or create in another principal's name.
+///
+/// Unlike in Mesos it may omit the principal, because on a secured cluster it has one without
+/// having set it.
 fn principal(
     asker: Asker<'_>,
     resource: String,
@@ -333,7 +337,7 @@ fn create(
         if volume.read_only {
             return Err(Fault::ReadOnly(id));
         }
-        // The wire refuses volumes without a reservation.
+        // Parsing already rejects volumes without a reservation.
         let Some(role) = lot.reserved_for() else {
             return Err(Fault::NoVolume(resource));
         };

@@ -1,9 +1,9 @@
-//! Offers that nobody answers.
+//! Backoff for frameworks that let offers expire.
 //!
-//! What a framework lets expire kept others waiting for all that time. So it counts as declined, for
-//! as long as it stood, and for twice as long each time that the framework stays silent on that
-//! agent. Any answer to an offer, of whatever agent, shows that somebody is there, and the next
-//! pause is short again.
+//! An expired offer has kept its resources from other frameworks for the whole timeout. So it
+//! counts as declined for the same duration, which doubles each time that the framework again fails
+//! to respond on that agent. A response to any offer, on any agent, shows that the framework is
+//! alive and resets the backoff.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,28 +14,30 @@ use allotment_types::{AgentId, Timestamp};
 use crate::core::tables::ClusterTables;
 use crate::core::text::{NAMED, span};
 
-/// The longest pause: whoever mends a framework without a restart should not wait for a day.
+/// The maximum backoff: a framework that is repaired without a restart should not wait a day for
+/// offers.
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
 
-/// The agents on which a framework stayed silent.
+/// The backoff state of each agent on which a framework let offers expire.
 #[derive(Debug, Default)]
 pub(in super::super) struct Silences(BTreeMap<AgentId, Silence>);
 
 #[derive(Debug)]
 struct Silence {
-    /// How many offers expired since the last answer.
+    /// How many offers expired since the last response.
     n: u32,
-    /// Until when what expired is withheld.
+    /// The time until which the expired resources are withheld.
     until: Timestamp,
 }
 
 impl Silences {
-    /// Whether an expired offer still keeps this agent from the framework.
+    /// Whether this agent is still withheld from the framework because of an expired offer.
     pub(in super::super) fn withholds(&self, now: Timestamp, agent: &AgentId) -> bool {
         self.0.get(agent).is_some_and(|silence| silence.until > now)
     }
 
-    /// An offer that stood for `timeout` was not answered; how long the framework has to wait.
+    /// Records an offer that expired after `timeout`, and returns how long the framework has to
+    /// wait.
     pub(in super::super) fn note(
         &mut self,
         now: Timestamp,
@@ -48,25 +50,26 @@ impl Silences {
             .0
             .entry(agent.clone())
             .or_insert(Silence { n: 0, until: now });
-        // Several offers of one agent that expire together are one silence.
+        // Several offers of one agent that expire together count as one expiry.
         if silence.n == 0 || silence.until <= now {
             let backoff = ExponentialBackoff::new(timeout, PAUSE_MAX.max(timeout));
             silence.until = now + backoff.delay(silence.n);
             silence.n += 1;
         }
-        // One that came in the meantime stood as long.
+        // An offer that was made during the backoff also held its resources for the full timeout.
         silence.until = silence.until.max(now + timeout);
         silence.until.since(now)
     }
 
-    /// Nothing is withheld any more; who stays silent still waits longer each time.
+    /// Ends the current backoffs but keeps their counts, so further expiries still lengthen the
+    /// next one.
     pub(in super::super) fn lift(&mut self, now: Timestamp) {
         for silence in self.0.values_mut() {
             silence.until = silence.until.min(now);
         }
     }
 
-    /// What a framework waits for because it did not answer.
+    /// Explains which offers are withheld from a framework because it did not respond.
     pub(in super::super) fn why_withheld(&self, cluster: ClusterTables<'_>) -> Option<String> {
         let now = cluster.now;
         let silences = self.0.iter();
@@ -92,7 +95,7 @@ impl Silences {
         ))
     }
 
-    /// The framework answered an offer.
+    /// Resets the counts, because the framework responded to an offer.
     pub(in super::super) fn end(&mut self) {
         for silence in self.0.values_mut() {
             silence.n = 0;

@@ -28,7 +28,7 @@ pub enum Command {
         /// Mark the agent as gone when it is drained.
         mark_gone: bool,
     },
-    /// Stops offering an agent. A drain goes on.
+    /// Stops offering an agent. A drain in progress continues.
     Deactivate(AgentId),
     /// Offers a deactivated or drained agent again.
     Reactivate(AgentId),

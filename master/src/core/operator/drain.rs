@@ -1,4 +1,4 @@
-//! Kills the tasks of a draining agent, and says so in their status updates.
+//! Kills the tasks of a draining agent, and gives the drain as the reason in their status updates.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use super::super::timers::Timer;
 use super::maintenance::{Activity, DrainOptions};
 
 impl Agent {
-    /// Its drain is complete, and asked for the agent to be marked as gone.
+    /// Whether the agent's drain is complete and requested that it be marked as gone.
     pub(in super::super) fn is_due_to_be_gone(&self) -> bool {
         self.maintenance.drain.mark_gone && self.tasks.is_empty() && self.session().is_some()
     }

@@ -24,7 +24,7 @@ use super::maintenance::{Activity, DURATION_MAX, DrainOptions};
 
 /// The largest schedule, which is one record of the registry: about 20,000 machines.
 const SCHEDULE_LEN_MAX: usize = 1024 * 1024;
-/// What tasks get between SIGTERM and SIGKILL when their machine goes down, as in Mesos.
+/// The time between SIGTERM and SIGKILL for tasks whose machine goes down, as in Mesos.
 const DOWN_GRACE: Duration = Duration::from_secs(5);
 
 /// A host name in lower case and an IP address. One may be empty.
@@ -69,7 +69,8 @@ impl Machines {
         }
     }
 
-    /// The scheduled machine that an agent runs on. A field that one side lacks is not compared.
+    /// The scheduled machine that an agent runs on. A field that is empty on either side is not
+    /// compared.
     fn find(&self, agent: &Agent) -> Option<(&Key, &mesos::Unavailability)> {
         if self.windows.is_empty() {
             return None;
@@ -253,7 +254,7 @@ impl Core {
         Ok(())
     }
 
-    /// An agent may be new, or have a new host name.
+    /// Applies the schedule to a registering agent, which may be new or have a new host name.
     pub(in super::super) fn apply_schedule_at_registration(&mut self, id: &AgentId) {
         let agent = self.agents.get(id);
         let Some(agent) = agent.filter(|agent| self.machines.find(agent).is_some()) else {

@@ -1,4 +1,4 @@
-//! What operators want of an agent: to be offered or not, to be drained, to be away for a while.
+//! Operator control of an agent: activation, draining and maintenance windows.
 
 use std::time::Duration;
 
@@ -15,23 +15,23 @@ use super::super::registry::{MaintenanceRecord, Record};
 use super::super::text::{span, truncated};
 use super::super::timers::Timer;
 
-/// The longest grace and unavailability that are accepted: what is meant to be for good has no
-/// duration.
+/// The maximum grace period and unavailability. A permanent unavailability has no duration.
 pub(super) const DURATION_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
-/// Whether an agent takes new tasks.
+/// Whether an agent accepts new tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(in super::super) enum Activity {
-    /// It is offered.
+    /// Its resources are offered.
     #[default]
     Active,
-    /// It is not offered; its tasks go on.
+    /// Its resources are not offered, and its tasks keep running.
     Deactivated,
-    /// It is not offered and its tasks are killed, with so long between SIGTERM and SIGKILL.
+    /// Its resources are not offered, and its tasks are killed with `grace` between SIGTERM and
+    /// SIGKILL.
     Draining { grace: Option<Duration> },
 }
 
-/// What operators want of one agent.
+/// The maintenance settings of one agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(in super::super) struct MaintenanceState {
     pub(in super::super) activity: Activity,
@@ -41,13 +41,13 @@ pub(in super::super) struct MaintenanceState {
     pub(in super::super) window: Option<Unavailability>,
     /// The end of the agent's lifetime. It is not persisted: every registration states it.
     pub(in super::super) ends_at: Option<Timestamp>,
-    /// That end is near enough for inverse offers.
+    /// Whether `ends_at` is near enough to send inverse offers.
     pub(in super::super) is_ending: bool,
-    /// Only while it is draining.
+    /// Set only while the agent is draining.
     pub(in super::super) drain: DrainOptions,
 }
 
-/// What a drain has besides its grace period.
+/// The options of a drain, other than its grace period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(in super::super) struct DrainOptions {
     /// A task's own grace period applies if it is shorter.
@@ -123,8 +123,8 @@ impl MaintenanceState {
         self.unavailability = end.into_iter().chain(window).min_by_key(|u| u.start);
     }
 
-    /// What inverse offers announce: a drain with a deadline, or else the maintenance window or the
-    /// near end of the lifetime.
+    /// The unavailability that inverse offers announce: a drain with a deadline, or else the
+    /// maintenance window or the approaching end of the lifetime.
     pub(in super::super) fn absence(&self) -> Option<Unavailability> {
         let start = self.drain.deadline.and(self.drain.since);
         let drain = start.map(|start| Unavailability {
@@ -138,7 +138,7 @@ impl MaintenanceState {
         })
     }
 
-    /// When the planned absence is over.
+    /// When the maintenance window ends.
     pub(in super::super) fn back_at(&self) -> Option<Timestamp> {
         let unavailability = self.window?;
         Some(unavailability.start + unavailability.duration?)
@@ -146,12 +146,12 @@ impl MaintenanceState {
 }
 
 impl Agent {
-    /// As `AgentView.activity` says it; `n_live` counts its live tasks.
+    /// The value of `AgentView.activity`. `n_live` is the number of the agent's live tasks.
     pub(in super::super) fn activity(&self, n_live: usize) -> &'static str {
         match self.maintenance.activity {
             Activity::Active => "active",
             Activity::Deactivated => "deactivated",
-            // What runs on an agent that is away is not known for sure.
+            // The tasks of a disconnected agent are not known for certain.
             Activity::Draining { .. } if n_live == 0 && self.session().is_some() => "drained",
             Activity::Draining { .. } => "draining",
         }
@@ -165,7 +165,7 @@ impl Agent {
 }
 
 impl Core {
-    /// By id, else by host name, when it is the only one.
+    /// Finds an agent by id, or else by host name if that is unique.
     pub(in super::super) fn find_agent(&self, subject: &str) -> Result<AgentId, Refusal> {
         if let Ok(id) = AgentId::parse(subject)
             && self.agents.contains_key(&id)
@@ -356,7 +356,7 @@ impl Core {
         self.out.publish(kind, About::agent(id), message);
         self.rescind_inverse_offers_of_agent(id);
         self.allocator.set_unavailability(id, absence);
-        // What was offered without the window was offered for something else.
+        // Outstanding offers were made with the previous unavailability, so they are out of date.
         self.rescind_offers_of_agent(id);
         self.offers.want_round();
     }
@@ -372,7 +372,7 @@ impl Core {
     }
 }
 
-/// `for 2 h`, `for good`.
+/// Formats a duration: `for 2 h`, or `indefinitely`.
 pub(in super::super) fn lasts(duration: Option<Duration>) -> String {
     duration.map_or_else(
         || "indefinitely".to_owned(),

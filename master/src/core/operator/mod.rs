@@ -1,9 +1,10 @@
-//! What operators order.
+//! Handlers for operator requests.
 //!
-//! - `shares`: weights and quotas. `maintenance`: agents that are deactivated, drained or will be away.
-//! - `reserve`: reservations. `recovery`: who is waited for after a restart.
-//! - `command`: the changes of Mesos' operator API. `drain`: killing an agent's tasks.
-//!   `machines`: the maintenance schedule by host.
+//! - `shares`: weights and quotas. `maintenance`: agent deactivation, draining and maintenance
+//!   windows.
+//! - `reserve`: reservations. `recovery`: waiting for agents to re-register after a restart.
+//! - `command`: the changes of Mesos' operator API. `drain`: killing an agent's tasks. `machines`:
+//!   the maintenance schedule by host.
 
 pub(super) mod command;
 mod drain;

@@ -1,6 +1,8 @@
-//! Waiting after a restart: with a quota set, nothing is offered until enough agents are back to
-//! know who uses how much (Mesos: no offers until 80 % of the known agents re-registered, or
-//! 10 minutes went by).
+//! Pauses allocation after a restart, if a quota is set, until enough agents have re-registered to
+//! know each role's usage.
+//!
+//! As in Mesos, offers resume when 80 % of the known agents have re-registered, or after 10
+//! minutes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,24 +17,24 @@ use super::super::timers::Timer;
 /// The longest wait.
 const WAIT_MAX: Duration = Duration::from_secs(600);
 
-/// What is waited for.
+/// The agents that allocation is waiting for after a restart.
 #[derive(Debug)]
 pub(in super::super) struct Recovery {
     missing: BTreeSet<AgentId>,
-    /// How many of them may stay away.
+    /// How many of them may still be missing when allocation resumes.
     tolerated: usize,
     pub(in super::super) until: Timestamp,
 }
 
 impl Recovery {
-    /// How many more agents must come back.
+    /// How many more agents must re-register.
     pub(in super::super) fn awaited(&self) -> usize {
         self.missing.len().saturating_sub(self.tolerated)
     }
 }
 
 impl Core {
-    /// Begins the wait, when there is something to wait for.
+    /// Pauses allocation if a quota is set and agents are still recovering.
     pub(in super::super) fn hold_off(&mut self) {
         let recovering = self
             .agents
@@ -62,7 +64,7 @@ impl Core {
         self.recovery = Some(recovery);
     }
 
-    /// An agent registered.
+    /// Records an agent's registration, and resumes allocation once enough agents have registered.
     pub(in super::super) fn note_return(&mut self, id: &AgentId) {
         if let Some(recovery) = &mut self.recovery {
             recovery.missing.remove(id);

@@ -1,7 +1,7 @@
-//! Operators reserve resources of an agent, and end reservations.
+//! Operator requests to reserve and unreserve an agent's resources.
 //!
-//! What tasks use stays as it is and the request is refused; offers of it are rescinded (Mesos:
-//! `reservation.md`).
+//! A request for resources that tasks use is rejected and changes nothing. Offers that contain the
+//! resources are rescinded (Mesos: `reservation.md`).
 
 use allotment_proto::allot;
 use allotment_proto::mesos::offer::{Operation, operation};
@@ -88,7 +88,7 @@ impl Core {
         self.agent_view_of(&id)
     }
 
-    /// Rescinds offers, the oldest first, until what is to be changed is free.
+    /// Rescinds offers, oldest first, until the resources to convert are free.
     fn take_back_for(&mut self, id: &AgentId, change: &Conversion) {
         let Some(agent) = self.agents.get(id) else {
             return;

@@ -102,7 +102,7 @@ impl Core {
             for_role,
             for_size,
         } = victim;
-        // The plan counts on what is on offer there.
+        // The plan relies on the resources currently offered on this agent.
         let is_there = |offered: &AgentId, _: &Grant| offered == agent;
         for number in
             self.demand

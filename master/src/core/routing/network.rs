@@ -66,7 +66,7 @@ impl Core {
         }
     }
 
-    /// Derives what follows from the changes of this step, and persists it.
+    /// Updates the state derived from this step's changes, and persists it.
     pub(in crate::core) fn settle_network(&mut self) {
         self.update_network(Network::settle_network);
         self.commit_network();

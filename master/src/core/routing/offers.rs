@@ -35,7 +35,7 @@ impl Core {
         Some(self.offers.next_round(self.out.now, wake))
     }
 
-    /// Runs a round and sends what it decided, one OFFERS event per framework.
+    /// Runs an allocation round and sends the resulting offers, in one OFFERS event per framework.
     pub(in crate::core) fn allocate(&mut self) {
         let now = self.out.now;
         let due = self.next_round();
@@ -98,8 +98,8 @@ impl Core {
         }
     }
 
-    /// Takes an offer off the books; its resources are now nobody's and must be recovered or
-    /// used by the caller.
+    /// Removes an outstanding offer. The caller must recover or use its resources, which now have
+    /// no holder.
     pub(in crate::core) fn take_offer(&mut self, number: u64) -> Option<Offer> {
         let offer = self.offers.take(number)?;
         if let Some(agent) = self.agents.get_mut(&offer.agent) {
@@ -115,7 +115,7 @@ impl Core {
         Some(offer)
     }
 
-    /// Makes resources free again.
+    /// Returns resources to the allocator.
     pub(in crate::core) fn recover(&mut self, agent: &AgentId, grant: &Grant, recovery: Recovery) {
         if grant.resources.is_empty() {
             return;
@@ -124,14 +124,14 @@ impl Core {
         self.offers.want_round();
     }
 
-    /// Takes an offer back without telling its framework.
+    /// Withdraws an offer without notifying its framework.
     pub(in crate::core) fn withdraw_offer(&mut self, number: u64) {
         if let Some(offer) = self.take_offer(number) {
             self.recover(&offer.agent, &offer.grant, Recovery::Rescinded);
         }
     }
 
-    /// Takes an offer back and tells its framework.
+    /// Rescinds an offer and notifies its framework.
     pub(in crate::core) fn rescind_offer(&mut self, number: u64) {
         self.demand.keep_room(number);
         let Some(offer) = self.take_offer(number) else {
@@ -147,7 +147,7 @@ impl Core {
         self.tell_rescinded(framework, number);
     }
 
-    /// Tells a framework that an offer is gone.
+    /// Sends a framework the RESCIND event for an offer.
     pub(in crate::core) fn tell_rescinded(&mut self, framework: &FrameworkId, number: u64) {
         let framework = self.frameworks.get(framework);
         if let Some(conn) = framework.and_then(|f| f.conn()) {
@@ -201,7 +201,7 @@ impl Core {
         }
     }
 
-    /// Notes what happened to `n_offers` offers of one agent; people hear of it soon.
+    /// Records the outcome of `n_offers` offers of one agent, and schedules its event.
     pub(in crate::core) fn note_offers(
         &mut self,
         framework: &FrameworkId,
@@ -238,7 +238,7 @@ impl Core {
         }
     }
 
-    /// Asks; one event per framework.
+    /// Sends a round's inverse offers, in one event per framework.
     fn send_inverse_offers(&mut self, round: Vec<InverseAllocation>) {
         let since = self.out.now;
         let mut by_framework: BTreeMap<FrameworkId, Vec<mesos::InverseOffer>> = BTreeMap::new();
@@ -260,8 +260,8 @@ impl Core {
         }
     }
 
-    /// ACCEPT_INVERSE_OFFERS and DECLINE_INVERSE_OFFERS. Those that are gone were rescinded while
-    /// the answer was on its way.
+    /// Handles ACCEPT_INVERSE_OFFERS and DECLINE_INVERSE_OFFERS. Unknown inverse offers were
+    /// rescinded while the response was in flight.
     pub(in crate::core) fn on_inverse_answer(
         &mut self,
         id: &FrameworkId,
@@ -299,7 +299,8 @@ impl Core {
         }
     }
 
-    /// The agent stays, or is gone: nobody needs to answer any more.
+    /// Rescinds an agent's inverse offers, because its maintenance was cancelled or the agent is
+    /// gone.
     pub(in crate::core) fn rescind_inverse_offers_of_agent(&mut self, agent: &AgentId) {
         for (number, (framework, _)) in self.offers.remove_inverse(|_, a| a == agent) {
             self.allocator.answer_inverse(agent, &framework, None);
@@ -310,7 +311,8 @@ impl Core {
         }
     }
 
-    /// The framework went away and will be asked again when it is back.
+    /// Withdraws a disconnected framework's inverse offers. They are sent again when it
+    /// resubscribes.
     pub(in crate::core) fn withdraw_inverse_offers_of_framework(&mut self, id: &FrameworkId) {
         for (_, (_, agent)) in self.offers.remove_inverse(|framework, _| framework == id) {
             self.allocator.answer_inverse(&agent, id, None);

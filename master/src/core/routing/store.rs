@@ -7,7 +7,7 @@ use crate::core::registry::{Record, StoreRecord};
 use crate::core::{Core, Refusal};
 
 impl Core {
-    /// Commits, and tells those who watch; the version of every key written.
+    /// Commits and notifies watchers. Returns the version of the written keys.
     pub(in crate::core) fn on_store_commit(
         &mut self,
         request: allot::StoreCommitRequest,
@@ -19,7 +19,7 @@ impl Core {
         Ok(version)
     }
 
-    /// Deletes what nobody renewed.
+    /// Deletes the keys whose leases were not renewed.
     pub(in crate::core) fn expire_leases(&mut self) {
         for deletion in self.store.expire(self.out.now) {
             self.on_store_changed(deletion);

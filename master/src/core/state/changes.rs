@@ -22,7 +22,8 @@ impl Core {
         }
     }
 
-    /// Reports a framework's live tasks as killed, and then its removal. Nothing follows for them.
+    /// Reports a framework's live tasks as killed, and then its removal. No further changes are
+    /// emitted for them.
     pub(in super::super) fn framework_removed(&mut self, id: &FrameworkId) {
         if self.n_observers > 0
             && let Some(framework) = self.frameworks.get(id)

@@ -13,10 +13,10 @@ use allotment_types::{AgentId, FrameworkId, TaskId, Timestamp};
 pub(super) use rows::framework_row;
 pub use rows::{AgentRow, ExecutorRow, FrameworkRow, Link, OfferRow, TaskList, TaskRow};
 
-/// Asks for one page.
+/// A request for one page of the state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StateQuery {
-    /// Which rows.
+    /// The kinds of rows to include.
     pub parts: Parts,
     /// [`State::next`] of the previous page.
     pub cursor: Cursor,
@@ -25,7 +25,7 @@ pub struct StateQuery {
 /// Which rows a [`State`] has.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Parts {
-    /// Live and remembered tasks.
+    /// Live and retained completed tasks.
     pub tasks: bool,
     /// Agents, with their executors and operations.
     pub agents: bool,
@@ -61,7 +61,7 @@ pub enum Cursor {
     /// Before everything.
     #[default]
     Start,
-    /// Remembered tasks, by framework.
+    /// Retained completed tasks, by framework.
     Ended(FrameworkId),
     /// Live tasks.
     Tasks(Option<(FrameworkId, TaskId)>),
@@ -80,7 +80,7 @@ pub struct State {
     pub master: mesos::MasterInfo,
     /// When it became the leader.
     pub elected_at: Timestamp,
-    /// Remembered tasks, then live ones.
+    /// Retained completed tasks, then live ones.
     pub tasks: Vec<TaskRow>,
     /// Outstanding offers.
     pub offers: Vec<OfferRow>,
@@ -112,7 +112,7 @@ impl State {
     }
 }
 
-/// A change, with the row after it.
+/// A state change, with the updated row.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Change {
     /// A task was launched, or its agent reported it to this leader.

@@ -11,10 +11,10 @@ use super::super::views::survey::past;
 use super::rows::{agent_row, ended_row, framework_row, task_row};
 use super::{Cursor, ExecutorRow, OfferRow, State, StateQuery};
 
-/// Rows of one page: one or two milliseconds of the loop.
+/// The number of rows in one page, which takes one or two milliseconds of the event loop.
 const PAGE: usize = 2000;
 
-/// Whether a page has to end. It may exceed [`PAGE`] by one framework's remembered tasks.
+/// Whether a page has to end. It may exceed [`PAGE`] by one framework's retained completed tasks.
 fn is_full(page: &State) -> bool {
     let others = page.offers.len() + page.executors.len() + page.operations.len();
     page.tasks.len() + page.agents.len() + page.frameworks.len() + others >= PAGE

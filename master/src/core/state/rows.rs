@@ -1,4 +1,5 @@
-//! Copies of tasks, agents and frameworks that are cheap to make and can leave the loop.
+//! Copies of tasks, agents and frameworks that are cheap to make and can be used outside the event
+//! loop.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +37,7 @@ pub struct TaskRow {
     pub agent: AgentId,
     /// The role that its resources are allocated to.
     pub role: Role,
-    /// What it holds or held.
+    /// The resources that it holds or held.
     pub resources: Resources,
     /// Its latest state.
     pub state: TaskState,
@@ -86,7 +87,7 @@ impl TaskRow {
         task
     }
 
-    /// About how many bytes it keeps in memory.
+    /// Its approximate size in memory, in bytes.
     pub fn size(&self) -> usize {
         let status = self
             .status
@@ -208,7 +209,7 @@ pub struct AgentRow {
     pub registered_at: Timestamp,
     /// The start of its stream, if that is not its first.
     pub reregistered_at: Option<Timestamp>,
-    /// Including oversubscribed cores.
+    /// Its total resources, including oversubscribed cores.
     pub total: Resources,
     /// Held by tasks and executors.
     pub used: Resources,
@@ -281,7 +282,7 @@ pub struct ExecutorRow {
     pub agent: AgentId,
     /// The role that its resources are allocated to.
     pub role: Role,
-    /// What it holds without its tasks.
+    /// The resources that it holds, excluding those of its tasks.
     pub resources: Resources,
 }
 
@@ -298,7 +299,7 @@ pub struct OfferRow {
     pub hostname: Arc<str>,
     /// The role that it is for.
     pub role: Role,
-    /// What is offered.
+    /// The offered resources.
     pub resources: Resources,
 }
 
@@ -307,13 +308,13 @@ pub struct OfferRow {
 pub struct FrameworkRow {
     /// Its id.
     pub id: FrameworkId,
-    /// As it subscribed, with its id.
+    /// The description that it subscribed with, including its id.
     pub info: mesos::FrameworkInfo,
     /// Its roles.
     pub roles: Vec<Role>,
     /// Its connection.
     pub link: Link,
-    /// Since when `link` holds.
+    /// When `link` last changed.
     pub since: Timestamp,
     /// Its first subscription with this leader.
     pub subscribed_at: Option<Timestamp>,

@@ -1,6 +1,6 @@
-//! When keys of the store go away unless they are written again.
+//! Tracks when leased keys of the store expire unless they are written again.
 //!
-//! What a key holds, and that it is deleted, is left to [`super`].
+//! [`super`] holds the values and deletes the keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +18,8 @@ pub(super) struct Leases {
 }
 
 impl Leases {
-    /// A key was written or deleted at `now`; without `lease_ms` it has no lease any more.
+    /// Records that a key was written or deleted at `now`. Without `lease_ms`, its lease is
+    /// removed.
     pub(super) fn set(
         &mut self,
         namespace: &Arc<str>,
@@ -41,7 +42,7 @@ impl Leases {
         self.due.first().map(|(at, _)| *at)
     }
 
-    /// Takes out what is over at `now`, by namespace and key.
+    /// Removes and returns the keys whose leases have expired at `now`, grouped by namespace.
     pub(super) fn over(&mut self, now: Timestamp) -> BTreeMap<Arc<str>, BTreeSet<Arc<str>>> {
         let mut over: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
         while self.next().is_some_and(|at| at <= now) {

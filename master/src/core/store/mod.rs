@@ -1,7 +1,7 @@
-//! The key-value store of the registry: compare-and-swap commits, bounded in size, and keys that
-//! go away unless they are written again.
+//! The registry's key-value store: compare-and-swap commits, size limits, and leased keys that
+//! expire unless they are written again.
 //!
-//! When a lease is over is kept in [`self::leases`]; who watches is left to the edge.
+//! [`self::leases`] tracks when leases expire. The I/O edge tracks watchers.
 
 mod leases;
 
@@ -20,15 +20,16 @@ use leases::Leases;
 
 /// The largest value, in bytes; the contract of `store.proto`.
 pub(super) const VALUE_MAX: usize = 1024 * 1024;
-/// The most that the keys and values of one namespace may add up to, in bytes.
+/// The maximum total size of the keys and values of one namespace, in bytes.
 pub(super) const NAMESPACE_MAX: usize = 64 * 1024 * 1024;
 /// The longest namespace name or key, in bytes.
 pub(super) const KEY_MAX: usize = 1024;
-/// How many namespaces there may be: one per framework name, so a few; this bounds the whole.
+/// The maximum number of namespaces, which bounds the store's total size. There is one per
+/// framework name, so few are needed.
 pub(super) const NAMESPACES_MAX: usize = 64;
 /// The shortest lease, in milliseconds: a renewal is a registry write and has to arrive in time.
 const LEASE_MS_MIN: u64 = 100;
-/// The longest lease, in milliseconds: a day. What should stay longer needs no lease.
+/// The longest lease, in milliseconds: a day. A key that should last longer needs no lease.
 const LEASE_MS_MAX: u64 = 24 * 3600 * 1000;
 
 /// Entries in key order.
@@ -52,8 +53,8 @@ fn size(key: &str, value: &[u8]) -> usize {
 }
 
 impl Store {
-    /// The store that an earlier leadership left, from `now` on: every lease has its whole time
-    /// again, because its holder could not renew it while nobody led.
+    /// Recovers the store of an earlier leader. Every lease restarts in full at `now`, because its
+    /// holder could not renew it while there was no leader.
     pub(super) fn new(
         namespaces: BTreeMap<Arc<str>, Namespace>,
         version: u64,
@@ -79,7 +80,8 @@ impl Store {
         }
     }
 
-    /// All operations or none; the record must be durable before the version is told.
+    /// Applies all operations or none. The record must be durable before the version is returned to
+    /// the client.
     pub(super) fn commit(
         &mut self,
         now: Timestamp,
@@ -153,7 +155,7 @@ impl Store {
         Ok((self.version, Some(record)))
     }
 
-    /// Deletes what was not written again in time: a record for each namespace.
+    /// Deletes the keys whose leases have expired, and returns one record for each namespace.
     pub(super) fn expire(&mut self, now: Timestamp) -> Vec<StoreRecord> {
         let mut records = Vec::new();
         for (namespace, keys) in self.leases.over(now) {
@@ -181,12 +183,12 @@ impl Store {
         records
     }
 
-    /// When [`Self::expire`] next matters.
+    /// When [`Self::expire`] next has work.
     pub(super) fn next_expiry(&self) -> Option<Timestamp> {
         self.leases.next()
     }
 
-    /// Takes a checked record in, after which the namespace holds `bytes`.
+    /// Applies a validated record, after which the namespace holds `bytes`.
     fn apply(&mut self, now: Timestamp, record: &StoreRecord, bytes: usize) {
         let namespace = record.namespace.as_str();
         let name = match self.spaces.get_key_value(namespace) {
@@ -217,7 +219,7 @@ impl Store {
         }
     }
 
-    /// The entries that a watcher begins with, and the version they are from.
+    /// A watcher's initial entries, and the store version that they reflect.
     pub(super) fn watch(
         &self,
         request: allot::StoreWatchRequest,

@@ -1,4 +1,4 @@
-//! RECONCILE: telling a framework how its tasks stand (rules of Mesos' `reconciliation.md`).
+//! The RECONCILE call: reports task states to a framework, following Mesos' `reconciliation.md`.
 
 use allotment_proto::mesos::TaskState;
 use allotment_proto::mesos::task_status::{Reason, Source};
@@ -30,7 +30,7 @@ impl Core {
         let Some(framework) = self.frameworks.get(id) else {
             return;
         };
-        // Mesos reports an unreachable task only when it is asked for by id.
+        // Mesos reports an unreachable task only in explicit reconciliation, by task id.
         let is_listed = |task: &Task| {
             !framework.has_mesos_semantics || task.state != TaskState::TaskUnreachable
         };
@@ -45,7 +45,7 @@ impl Core {
         }
     }
 
-    /// Answers for one task, known or not; in some cases no answer is the true one.
+    /// Reconciles one task, known or not. Sends no update if the state cannot be determined yet.
     pub(in super::super) fn reconcile_one(
         &mut self,
         id: &FrameworkId,
@@ -67,8 +67,8 @@ impl Core {
         }
     }
 
-    /// `None` when the agent reported the task as ended and its own update is on the way: an
-    /// answer now would lack how it ended.
+    /// Returns `None` if the agent reported the task as terminal and the task's own update is still
+    /// in flight: a reply now would omit how the task ended.
     fn latest_status(&self, wire_id: mesos::TaskId, task: &Task) -> Option<mesos::TaskStatus> {
         let state = task.told_state();
         let Some(latest) = &task.status else {
@@ -84,7 +84,7 @@ impl Core {
                 "reconciliation: latest task state".to_owned(),
             );
             status.executor_id = task.executor.as_ref().map(Into::into);
-            // The agent reported it when it registered with this leader.
+            // The agent reported this status when it registered with this leader.
             if let Some(reported) = details::decode(&task.details).statuses.pop() {
                 status.healthy = reported.healthy;
                 status.check_status = reported.check_status;
@@ -124,7 +124,7 @@ impl Core {
         let recovering = |state| matches!(state, AgentState::Recovering { .. });
         let (state, message) = match agent {
             Some(agent_id) => match self.agents.get(agent_id).map(|a| a.state) {
-                // It may come back with the task.
+                // The agent may reregister with the task.
                 Some(AgentState::Recovering { .. }) => return None,
                 Some(AgentState::Registered { .. } | AgentState::Disconnected { .. }) => (
                     TaskState::TaskGone,
@@ -160,7 +160,7 @@ impl Core {
         Some(status)
     }
 
-    /// Repeats every update that the framework has not acknowledged, as far as it is known.
+    /// Resends every known status update that the framework has not acknowledged.
     pub(in super::super) fn repeat_unacknowledged(&mut self, framework: &FrameworkId) {
         let Some(framework) = self.frameworks.get(framework) else {
             return;

@@ -1,4 +1,4 @@
-//! One task as the master sees it, and how its states are told to frameworks.
+//! The master's record of a task, and the task states that it reports to frameworks.
 
 use std::sync::Arc;
 
@@ -12,54 +12,55 @@ use bytes::Bytes;
 use super::super::frameworks::framework::Capabilities;
 use super::super::views::rows::{Run, Size};
 
-/// The most bytes of details that are kept for an ended task. Tens of thousands are remembered.
+/// The size limit, in bytes, for the details of a completed task. The master retains tens of
+/// thousands of completed tasks.
 const ENDED_DETAILS_MAX: usize = 4096;
 
-/// A task that is live, or ended with an update that its framework has not acknowledged.
+/// A task that is active, or terminal with an update that its framework has not acknowledged.
 #[derive(Debug)]
 pub(in super::super) struct Task {
     pub(in super::super) name: String,
-    /// The one that it shares with others, or may.
+    /// The executor that the task shares, or may share, with other tasks.
     pub(in super::super) executor: Option<ExecutorId>,
     pub(in super::super) agent: AgentId,
-    /// Whose, in which role, and how much it holds while `holds`.
+    /// The task's framework, role and resources. The resources are allocated while `holds` is true.
     pub(in super::super) grant: Grant,
-    /// The newest state known; may be ahead of what the framework has heard.
+    /// The latest known state, which may be ahead of the last update sent to the framework.
     pub(in super::super) state: TaskState,
-    /// Whether its resources count as allocated.
+    /// Whether the task's resources count as allocated.
     pub(in super::super) holds: bool,
     pub(in super::super) since: Timestamp,
-    /// As in [`Run`].
+    /// When the framework started waiting to launch the task; see [`Run`].
     pub(in super::super) wanted_at: Timestamp,
     pub(in super::super) launched_at: Timestamp,
     pub(in super::super) running_at: Option<Timestamp>,
-    /// The latest status for the framework, in the agent's words.
+    /// The latest status for the framework, as the agent reported it.
     pub(in super::super) status: Option<Box<mesos::TaskStatus>>,
-    /// Of a task with a lifecycle.
+    /// The latest lifecycle state, for a task that has a lifecycle.
     pub(in super::super) newest: Option<Box<super::lifecycle::Newest>>,
-    /// `status` awaits its acknowledgement.
+    /// Whether `status` still awaits its acknowledgement.
     pub(in super::super) unacknowledged: bool,
-    /// Somebody wants it dead; told again to an agent that comes back.
+    /// A requested kill. It is sent again when the agent reregisters.
     pub(in super::super) kill: Option<PendingKill>,
-    /// The length of its description, which itself is not kept here.
+    /// The length of the task's description. The description itself is not stored here.
     pub(in super::super) described: usize,
-    /// From its labels.
+    /// The task policy, parsed from the task's labels.
     pub(in super::super) policy: Option<Box<allotment_proto::policy::TaskPolicy>>,
-    /// The user who submitted it, from its labels.
+    /// The user who submitted the task, from its labels.
     pub(in super::super) owner: Option<Arc<str>>,
     /// See [`allotment_proto::details`].
     pub(in super::super) details: Bytes,
 }
 
-/// A kill that must reach the agent.
+/// A kill request that must be delivered to the agent.
 #[derive(Debug, Clone, Default)]
 pub(in super::super) struct PendingKill {
     pub(in super::super) policy: Option<KillPolicy>,
-    /// Why it was preempted, for its framework.
+    /// The reason for the preemption, which is reported to the framework.
     pub(in super::super) why: Option<Arc<str>>,
 }
 
-/// What is remembered of a task that is over.
+/// The record that is retained for a completed task.
 #[derive(Debug)]
 pub(in super::super) struct EndedTask {
     pub(in super::super) id: TaskId,
@@ -85,23 +86,23 @@ impl Task {
         convert::is_terminal(self.state)
     }
 
-    /// Whether it ended and the framework was told how; what it has not acknowledged may have to
-    /// be repeated.
+    /// Whether the task is terminal and its terminal update was sent to the framework. An
+    /// unacknowledged update may still have to be resent.
     pub(in super::super) fn end_is_told(&self) -> bool {
         self.is_terminal() && convert::is_terminal(self.told_state())
     }
 
-    /// The state that the framework was last told, before its capabilities are looked at.
+    /// The state last reported to the framework, before translation for its capabilities.
     pub(super) fn told_state(&self) -> TaskState {
         if self.state == TaskState::TaskUnreachable {
             return self.state;
         }
         match &self.status {
             Some(status) => status.state(),
-            // Its own last update, with how it ended, is on the way.
+            // The task's own terminal update, which carries the outcome, is in flight.
             None if self.is_terminal() => TaskState::TaskStaging,
-            // Just launched, or reported by its agent to a master that started since: what an
-            // earlier master told the framework must not be taken back.
+            // The task was just launched, or its agent reported it after a master failover. The
+            // state must not regress from the one that an earlier master reported to the framework.
             None => self.state,
         }
     }
@@ -153,8 +154,10 @@ impl Task {
     }
 }
 
-/// The state as this framework can understand it (Mesos: without PARTITION_AWARE the finer
-/// kinds of loss are TASK_LOST; without TASK_KILLING_STATE a task being killed is running).
+/// Translates a state for a framework's capabilities.
+///
+/// As in Mesos, without PARTITION_AWARE the finer kinds of loss become TASK_LOST, and without
+/// TASK_KILLING_STATE a task being killed is running.
 pub(in super::super) fn state_for(capabilities: Capabilities, state: TaskState) -> TaskState {
     match state {
         TaskState::TaskDropped
@@ -171,7 +174,7 @@ pub(in super::super) fn state_for(capabilities: Capabilities, state: TaskState) 
     }
 }
 
-/// A status that the master makes itself: no uuid, never repeated.
+/// Builds a master-generated status, which has no UUID and is never resent.
 pub(in super::super) fn master_status(
     now: Timestamp,
     task: mesos::TaskId,

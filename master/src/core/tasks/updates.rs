@@ -1,4 +1,4 @@
-//! How tasks do: status updates from agents, and tasks that end.
+//! Handles status updates from agents and task termination.
 
 use allotment_allocator::{Grant, Recovery};
 use allotment_proto::allot::master_message::Message;
@@ -16,7 +16,8 @@ use super::super::timers::Timer;
 use super::super::views::rows::RUNS_KEPT;
 use super::task::{event_kind, master_status};
 
-/// States that only the master may speak of; an agent that reports one is mistaken.
+/// Whether an agent may report this state. The other states are set only by the master, so an agent
+/// that reports one is in error.
 pub(in super::super) fn is_agents_state(state: TaskState) -> bool {
     match state {
         TaskState::TaskUnreachable | TaskState::TaskUnknown | TaskState::TaskGoneByOperator => {
@@ -46,8 +47,8 @@ impl Core {
         self.out.counters.updates_received += 1;
         let mut latest = update.latest_state();
         let mut status = update.status;
-        // As it was decoded it is a part of the buffer that it was received in, and would keep
-        // all of it as long as the task lives.
+        // The decoded UUID is a slice of the receive buffer, and would keep the whole buffer alive
+        // as long as the task.
         status.uuid = status.uuid.map(|uuid| Bytes::copy_from_slice(&uuid));
         let ids = (
             FrameworkId::try_from(&update.framework_id),
@@ -75,7 +76,8 @@ impl Core {
         };
         self.attribute_to_drain(agent_id, &framework_id, &mut status, &mut latest);
         let Some(framework) = self.frameworks.get_mut(&framework_id) else {
-            // Agents tell of their frameworks when they register, so this one was removed since.
+            // Agents report their frameworks when they register, so this framework was removed
+            // afterwards.
             let shutdown = allot::ShutdownFramework {
                 framework_id: (&framework_id).into(),
             };
@@ -91,8 +93,9 @@ impl Core {
             .get_mut(&task_id)
             .filter(|task| task.agent == *agent_id)
         else {
-            // Either its last acknowledgement got lost, and the framework will repeat it; or
-            // the task is not this agent's: an old run of an id that was given up and reused.
+            // Either the last acknowledgement was lost and the framework will send it again, or the
+            // task does not belong to this agent: it is an old run of an id that was abandoned and
+            // reused.
             let elsewhere = framework.tasks.contains_key(&task_id);
             if removed || elsewhere || !convert::is_terminal(told) {
                 acknowledge(&mut self.out);
@@ -115,7 +118,7 @@ impl Core {
             status.set_reason(Reason::ContainerPreempted);
             status.message = Some(why.to_string());
         }
-        // A repeated older update does not raise the dead.
+        // A resent older update must not revive a terminal task.
         if !task.is_terminal() && task.state != latest {
             task.state = latest;
             task.since = self.out.now;
@@ -189,7 +192,7 @@ impl Core {
         }
     }
 
-    /// Frees what a task holds, once.
+    /// Releases a task's resources. Idempotent.
     pub(in super::super) fn release_task(&mut self, framework_id: &FrameworkId, task_id: &TaskId) {
         let Some(framework) = self.frameworks.get_mut(framework_id) else {
             return;
@@ -226,7 +229,7 @@ impl Core {
         });
     }
 
-    /// Moves a task from the live ones to the remembered ones.
+    /// Moves a task from the active tasks to the completed tasks.
     pub(in super::super) fn forget_task(&mut self, framework_id: &FrameworkId, task_id: &TaskId) {
         self.release_task(framework_id, task_id);
         let Some(framework) = self.frameworks.get_mut(framework_id) else {
@@ -274,7 +277,7 @@ impl Core {
         }
     }
 
-    /// Ends a task on the master's own authority and tells its framework.
+    /// Moves a task to a terminal state by the master's own decision and notifies its framework.
     pub(in super::super) fn end_task(
         &mut self,
         framework_id: &FrameworkId,
@@ -320,8 +323,8 @@ impl Core {
     }
 }
 
-/// The least task id, to begin a range over the tasks of one framework with. A space is the least
-/// character that an id may begin with.
+/// The smallest task id, as the start of a range over one framework's tasks. A space is the
+/// smallest character that an id may start with.
 fn first_task_id(fallback: &TaskId) -> TaskId {
     TaskId::parse(" ").unwrap_or_else(|_| fallback.clone())
 }
@@ -381,7 +384,7 @@ fn sentence(
     }
 }
 
-/// One line of bounded length, for events.
+/// The first line of a text, truncated for use in events.
 fn first_line(text: &str) -> String {
     let line = text.lines().next().unwrap_or_default();
     super::super::text::shortened(line, 500)

@@ -1,4 +1,4 @@
-//! The counts that only Mesos' `/metrics/snapshot` shows.
+//! Counters that appear only in the Mesos-compatible `/metrics/snapshot`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use allotment_proto::mesos::{TaskState, TaskStatus};
 
 use super::super::Core;
 
-/// Messages that were forwarded, and those that were dropped.
+/// Counts of forwarded and dropped messages.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Forwarded {
     pub(crate) valid: u64,

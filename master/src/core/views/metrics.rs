@@ -1,6 +1,6 @@
-//! Numbers about the master, under Mesos' names where Mesos has them.
+//! Master metrics, under Mesos' names where Mesos has them.
 
-/// What only grows within one run of the master.
+/// Counters that increase monotonically within one run of the master.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counters {
     /// Tasks launched.
@@ -27,7 +27,7 @@ pub struct Counters {
     pub agent_messages: u64,
     /// Status updates from agents.
     pub updates_received: u64,
-    /// Updates from agents that made no sense and were ignored.
+    /// Invalid status updates from agents, which were ignored.
     pub updates_invalid: u64,
     /// Status updates sent to frameworks.
     pub updates_sent: u64,
@@ -35,17 +35,17 @@ pub struct Counters {
     pub acknowledgements: u64,
     /// Offers sent.
     pub offers_sent: u64,
-    /// Offers taken back after their time.
+    /// Offers rescinded because they timed out.
     pub offers_expired: u64,
-    /// Allocation rounds, and calls that went on with one.
+    /// Allocation runs: calls that started or resumed a round.
     pub allocation_runs: u64,
-    /// Of them those that ended before the round did, and were gone on with at once.
+    /// Allocation runs that returned before the round was complete, and were resumed immediately.
     pub allocation_runs_unfinished: u64,
-    /// How often rounds considered one framework on one agent.
+    /// The number of (framework, agent) pairs that allocation rounds evaluated.
     pub allocation_looks: u64,
     /// Agents that registered for the first time.
     pub agent_registrations: u64,
-    /// Agents that came back.
+    /// Agents that reregistered.
     pub agent_reregistrations: u64,
     /// Agents marked unreachable.
     pub agents_unreachable: u64,
@@ -53,22 +53,22 @@ pub struct Counters {
     pub agents_removed: u64,
     /// The part of `tasks_gone` that ended TASK_GONE_BY_OPERATOR.
     pub tasks_gone_by_operator: u64,
-    /// Calls from frameworks, by the number of their type.
+    /// Calls from frameworks, indexed by call type number.
     pub calls_by_type: [u64; 18],
 }
 
-/// A reading of everything `/metrics` shows.
+/// A snapshot of all values that `/metrics` exposes.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Metrics {
     /// Seconds since the master started.
     pub uptime_secs: f64,
-    /// What only grows.
+    /// The monotonic counters.
     pub counters: Counters,
     /// Agents with a session.
     pub agents_active: u64,
-    /// Agents without one, not yet given up.
+    /// Agents without a session that are not yet marked unreachable.
     pub agents_inactive: u64,
-    /// Agents given up for now.
+    /// Agents currently marked unreachable.
     pub agents_unreachable: u64,
     /// The part of `agents_active` that is deactivated or draining.
     pub agents_deactivated: u64,
@@ -76,26 +76,27 @@ pub struct Metrics {
     pub revocable_cpus: (f64, f64),
     /// Operations whose status is not acknowledged.
     pub operations: u64,
-    /// Frameworks with a stream.
+    /// Frameworks with an open event stream.
     pub frameworks_active: u64,
-    /// Frameworks without one, not yet removed.
+    /// Disconnected frameworks that are not yet removed.
     pub frameworks_inactive: u64,
-    /// Offers that await an answer.
+    /// Offers that are not yet accepted or declined.
     pub outstanding_offers: u64,
-    /// Tasks by state, under Mesos' names in small letters without `task_`.
+    /// Task counts by state, under Mesos' state names in lowercase without `task_`.
     pub tasks: Vec<(&'static str, u64)>,
-    /// Per kind of resource: name, total, used (without offered), in units.
+    /// For each resource: its name, total amount and used amount (excluding offers), in whole
+    /// units.
     pub resources: Vec<(String, f64, f64)>,
-    /// The cluster network.
+    /// Cluster network metrics.
     pub network: NetworkMetrics,
 }
 
 /// The size of the endpoint table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct NetworkMetrics {
-    /// Agents that receive it.
+    /// Agents that receive the table.
     pub agents: u64,
-    /// Its endpoints.
+    /// Endpoints in the table.
     pub endpoints: u64,
     /// Services that have tasks.
     pub services: u64,

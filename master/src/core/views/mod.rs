@@ -1,7 +1,8 @@
-//! What operators see: plain rows and sums.
+//! Read-only views for operators: rows and totals.
 //!
-//! `why` says in sentences why things stand as they do, and `sharing` what the allocation module
-//! knows of that. `metrics`, `activity`: numbers. `tally`: sums over agents. `rows`, `survey`: what a page asks.
+//! `why` explains the current state in sentences, and `sharing` adds the allocation module's part
+//! of the explanation. `metrics` and `activity` hold counters and gauges, and `tally` holds sums
+//! over agents. `rows` and `survey` serve the web UI's queries.
 
 pub(super) mod activity;
 pub(super) mod metrics;
@@ -27,7 +28,7 @@ use super::tasks::task::{EndedTask, Task};
 use super::{Completed, Core};
 use metrics::Metrics;
 
-/// The most rows of one reply, so that it stays within a message.
+/// The maximum number of rows in a reply, so that it fits in one message.
 const ROWS_MAX: usize = 30_000;
 
 pub(super) fn count(n: usize) -> u32 {
@@ -54,7 +55,8 @@ pub(super) fn framework_state(framework: &Framework) -> (&'static str, Timestamp
 }
 
 impl Core {
-    /// Sums over the agents that the allocation module counts: total, allocated, offered.
+    /// The total, allocated and offered resources, summed over the agents that the allocation
+    /// module counts.
     fn sums(&self) -> (Tally, Tally, Tally) {
         let mut sums = (Tally::default(), Tally::default(), Tally::default());
         for agent in self.agents.values().filter(|a| a.is_allocatable()) {
@@ -216,7 +218,7 @@ impl Core {
             .collect()
     }
 
-    /// One role, which may have nothing to show for itself.
+    /// The view of one role. An unused role gets a view with only its name and weight.
     pub(super) fn role_view(&self, role: &Role) -> allot::RoleView {
         let mut views = self.role_views().into_iter();
         views
@@ -311,7 +313,7 @@ impl Core {
         }
     }
 
-    /// Whether any live or remembered task id begins so, and which ids do.
+    /// The ids of the active and completed tasks that start with a prefix.
     fn ids_beginning(&self, beginning: &str) -> Vec<TaskId> {
         let mut ids = std::collections::BTreeSet::new();
         let Ok(from) = TaskId::parse(beginning) else {
@@ -405,7 +407,7 @@ fn ended_beginning<'a>(
         .map(|task| task.id.clone())
 }
 
-/// What a listing of tasks is narrowed to.
+/// The filter of a task listing.
 struct Wanted<'a> {
     framework: Option<&'a str>,
     agent: Option<&'a str>,
@@ -427,7 +429,7 @@ impl<'a> Wanted<'a> {
                             ids.len()
                         )));
                     }
-                    // An exact id sorts before the longer ones that begin with it.
+                    // An exact match sorts before the longer ids that start with it.
                     _ => Some(asked.to_owned()),
                 }
             }
@@ -492,7 +494,7 @@ pub(super) fn ended_view(
     }
 }
 
-/// Only the scalars, as sums over agents have them.
+/// Keeps only the scalar resources, as sums over agents do.
 pub(super) fn scalars_of(resources: &Resources) -> Resources {
     let mut tally = Tally::default();
     tally.add(resources);

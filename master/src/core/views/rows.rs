@@ -1,7 +1,7 @@
-//! What a page asks of the master, and the rows that it gets.
+//! The web UI's queries to the master, and the rows that they return.
 //!
-//! Long lists come in slices, each a short step of the loop; whoever asks puts them together, and
-//! searches his copy.
+//! Long lists are returned in pages, so that each takes only a short step of the event loop. The
+//! caller concatenates the pages and searches its own copy.
 
 use std::sync::Arc;
 
@@ -10,39 +10,39 @@ use allotment_proto::allot;
 use allotment_proto::mesos::TaskState;
 use allotment_types::{AgentId, Fixed, FrameworkId, Name, Resources, Role, TaskId, Timestamp};
 
-/// A question. A slice begins after what is named, and an empty one is the last.
+/// A web UI query. A page starts after the given key, and an empty page is the last.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Survey {
-    /// Who holds what.
+    /// Resource usage of the cluster, by framework and role.
     Summary,
     /// Agents, by id.
     Agents(Option<AgentId>),
-    /// Tasks that are live or whose end is not acknowledged, by framework and id.
+    /// Tasks that are active or have an unacknowledged terminal update, by framework and id.
     Tasks(Option<(FrameworkId, TaskId)>),
-    /// Tasks that are remembered, by framework.
+    /// Completed tasks, by framework.
     Ended(Option<FrameworkId>),
-    /// One task; of any framework, unless one is named.
+    /// One task, from any framework unless one is given.
     Task(Option<FrameworkId>, TaskId),
-    /// The latest runs that have ended, oldest first.
+    /// The most recent completed runs, oldest first.
     Runs,
 }
 
-/// The answer to a [`Survey`].
+/// The reply to a [`Survey`].
 #[derive(Debug, Clone, PartialEq)]
 pub enum Surveyed {
-    /// To [`Survey::Summary`].
+    /// The reply to [`Survey::Summary`].
     Summary(Box<Summary>),
-    /// To [`Survey::Agents`].
+    /// The reply to [`Survey::Agents`].
     Agents(Vec<AgentRow>),
-    /// To [`Survey::Tasks`] and [`Survey::Ended`].
+    /// The reply to [`Survey::Tasks`] and [`Survey::Ended`].
     Tasks(Vec<TaskRow>),
-    /// To [`Survey::Task`].
+    /// The reply to [`Survey::Task`].
     Task(Box<TaskDetail>),
-    /// To [`Survey::Runs`].
+    /// The reply to [`Survey::Runs`].
     Runs(Vec<Run>),
 }
 
-/// How many runs that have ended are kept: 6 MiB, and what a replay gets through in seconds.
+/// How many completed runs are retained. They take 6 MiB, and a replay processes them in seconds.
 pub const RUNS_KEPT: usize = 100_000;
 
 /// Cores and memory.
@@ -71,24 +71,24 @@ impl Size {
     }
 }
 
-/// The cluster in sums.
+/// Cluster-wide totals.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Summary {
-    /// The master's time.
+    /// The master's current time.
     pub now: Timestamp,
-    /// Since when it leads.
+    /// When this master became the leader.
     pub started_at: Timestamp,
-    /// How many agents it knows.
+    /// The number of known agents.
     pub n_agents: usize,
-    /// How many of them answer.
+    /// The number of agents that are connected and responding.
     pub n_answering: usize,
-    /// How many more must come back before anything is offered.
+    /// The number of agents that must still reregister before offers are made.
     pub n_awaited: usize,
-    /// What agents have.
+    /// The total resources of the agents.
     pub total: Resources,
-    /// What tasks hold.
+    /// The resources allocated to tasks.
     pub allocated: Resources,
-    /// What is offered.
+    /// The resources in outstanding offers.
     pub offered: Resources,
     /// Every framework.
     pub frameworks: Vec<FrameworkRow>,
@@ -99,106 +99,107 @@ pub struct Summary {
 /// One framework.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FrameworkRow {
-    /// Its id.
+    /// The framework id.
     pub id: FrameworkId,
-    /// Its name.
+    /// The framework name.
     pub name: String,
     /// As in [`allot::FrameworkView`].
     pub state: &'static str,
-    /// Since when it is so.
+    /// When the framework entered this state.
     pub since: Timestamp,
-    /// Where it serves.
+    /// The URL of the framework's web UI.
     pub url: Option<String>,
-    /// Whose it is.
+    /// The framework's principal.
     pub principal: Option<String>,
-    /// The roles that it takes offers in.
+    /// The roles that the framework is subscribed to.
     pub roles: Vec<Role>,
-    /// Those in which it holds something or waits.
+    /// The roles in which the framework has an allocation or waiting tasks.
     pub competes_in: Vec<Role>,
-    /// The tasks that it says wait longest, and since when.
+    /// The size of the longest-waiting tasks that the framework reports, and when they started
+    /// waiting.
     pub waits: Option<(Size, Timestamp)>,
-    /// How many tasks it has.
+    /// The number of tasks.
     pub n_tasks: usize,
-    /// What they hold.
+    /// The resources allocated to the framework's tasks.
     pub allocated: Resources,
-    /// Its dominant share, 0 to 1.
+    /// The dominant share, from 0 to 1.
     pub share: f64,
 }
 
 /// One agent.
 #[derive(Debug, Clone, PartialEq)]
 pub struct AgentRow {
-    /// Its id.
+    /// The agent id.
     pub id: AgentId,
-    /// Its host name.
+    /// The agent's hostname.
     pub hostname: Arc<str>,
     /// As in [`allot::AgentView`].
     pub state: &'static str,
-    /// As there, too.
+    /// The maintenance activity, as in `allot::AgentView`.
     pub activity: &'static str,
-    /// "suspect" or "disk-full", if it is either.
+    /// "suspect" or "disk-full", if either applies.
     pub condition: Option<&'static str>,
-    /// Since when it is in that state.
+    /// When the agent entered its state.
     pub since: Timestamp,
-    /// `name:value` each.
+    /// The attributes, each as `name:value`.
     pub attributes: Vec<String>,
-    /// What it has.
+    /// The agent's total resources.
     pub total: Size,
-    /// What tasks hold.
+    /// The resources allocated to tasks.
     pub allocated: Size,
-    /// How many tasks it has.
+    /// The number of tasks.
     pub n_tasks: usize,
 }
 
 /// One task.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TaskRow {
-    /// Its id.
+    /// The task id.
     pub id: TaskId,
-    /// Its name.
+    /// The task name.
     pub name: String,
-    /// That of its framework.
+    /// The name of the task's framework.
     pub framework_name: Arc<str>,
-    /// Where it is.
+    /// The agent that the task was launched on.
     pub agent: AgentId,
-    /// That one's host name.
+    /// The agent's hostname.
     pub hostname: Arc<str>,
-    /// How it does.
+    /// The task state.
     pub state: TaskState,
-    /// What its latest status says.
+    /// The message of the latest status.
     pub message: Option<String>,
-    /// What it holds, and since when.
+    /// The task's resources and timestamps.
     pub run: Run,
-    /// The user who submitted it.
+    /// The user who submitted the task.
     pub owner: Option<Arc<str>>,
 }
 
-/// What one task took of the cluster.
+/// The resource usage and timestamps of one task.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Run {
-    /// Whose task.
+    /// The task's framework.
     pub framework: FrameworkId,
-    /// In which role.
+    /// The role that the resources are allocated to.
     pub role: Role,
-    /// How much.
+    /// The allocated cores and memory.
     pub size: Size,
-    /// Since when its framework said that such tasks wait; else when it was launched.
+    /// When such tasks started waiting, as reported by the framework. Defaults to the launch time.
     pub wanted_at: Timestamp,
-    /// When it was launched.
+    /// When the task was launched.
     pub launched_at: Timestamp,
-    /// When its state changed last: for one that has ended, its end.
+    /// The time of the last state change. For a terminal task, this is its end time.
     pub changed_at: Timestamp,
 }
 
-/// All that is known of one task.
+/// The full details of one task.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TaskDetail {
-    /// As operators see it.
+    /// The operator API's view of the task.
     pub view: allot::TaskView,
-    /// When it began to run.
+    /// When the task started running.
     pub running_at: Option<Timestamp>,
-    /// Its events, as far as they are kept.
+    /// The task's events that are still retained.
     pub events: Vec<Arc<allot::ClusterEvent>>,
-    /// The name in its agent's certificate.
+    /// The name in the certificate of the task's agent.
     pub agent_certificate: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! Why a role or an agent stands as it does, as far as the allocation module knows.
+//! Explains the state of a role or an agent from the allocation module's reports.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use super::super::operator::shares::printed;
 use super::super::text::{NAMED, brief, span};
 
 impl Core {
-    /// What holds a role back, or is promised to it.
+    /// Explains a role's guarantees and the limits on its allocation.
     pub(super) fn why_sharing_of_role(&self, role: &Role) -> Vec<String> {
         let Some(report) = self.allocator.explain_role(role) else {
             return Vec::new();
@@ -65,8 +65,8 @@ impl Core {
         lines
     }
 
-    /// What is kept until it is enough for a task, framework by framework, that which has come
-    /// farthest first.
+    /// Describes the resources that are being accumulated until a task fits, one line per
+    /// framework. The oldest accumulation is listed first.
     pub(super) fn why_kept(&self, of: impl Fn(&Accumulation) -> bool) -> Vec<String> {
         let mut by_framework: BTreeMap<FrameworkId, Vec<Kept>> = BTreeMap::new();
         for kept in self.allocator.kept() {
@@ -108,7 +108,7 @@ impl Core {
         lines.collect()
     }
 
-    /// What is out of the ordinary about a framework in a role.
+    /// Describes a framework's offer eligibility in a role, if it is unusual.
     fn standing(&self, client: &ClientReport) -> Option<String> {
         let name = self.framework_name(&client.framework);
         match client.standing {
@@ -130,7 +130,7 @@ impl Core {
         }
     }
 
-    /// A reason in words: names for ids, and how long instead of until when.
+    /// Formats a reason, with names in place of ids and remaining durations in place of deadlines.
     pub(in super::super) fn reason(&self, reason: &Unoffered) -> String {
         let now = self.out.now;
         match reason {
@@ -166,7 +166,7 @@ impl Core {
         }
     }
 
-    /// Why nothing of an agent is offered to anybody.
+    /// The reason that an agent is excluded from all offers.
     pub(super) fn inactive(&self, id: &AgentId) -> &'static str {
         let Some(agent) = self.agents.get(id) else {
             return "gone";
@@ -181,8 +181,8 @@ impl Core {
         }
     }
 
-    /// What is planned for an agent, and why what is free there was not offered; a few lines,
-    /// however many frameworks there are.
+    /// Explains an agent's planned maintenance and why its free resources were not offered. The
+    /// output is a few lines, however many frameworks there are.
     pub(super) fn why_sharing_of_agent(&self, id: &AgentId) -> Vec<String> {
         let now = self.out.now;
         let mut lines = Vec::new();
@@ -234,7 +234,7 @@ impl Core {
         lines.extend(self.why_kept(|kept| kept.agent == *id));
         let mut reasons: Vec<(String, Vec<String>)> = Vec::new();
         for (framework, _, reason) in &report.unoffered {
-            // That nothing is free was said before.
+            // An earlier line already reports that nothing is free.
             if matches!(reason, Unoffered::NothingFree { .. }) {
                 continue;
             }

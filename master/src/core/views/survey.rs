@@ -1,4 +1,4 @@
-//! Answers a [`Survey`].
+//! Handles the web UI's queries ([`Survey`]).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
@@ -16,7 +16,7 @@ use super::rows::{
 };
 use super::{agent_state, ended_view, framework_state};
 
-/// Rows of one slice: about a millisecond of the loop.
+/// The number of rows in a page, which takes about a millisecond of the event loop.
 const SLICE: usize = 2000;
 
 pub(in super::super) fn past<T>(after: Option<&T>) -> (Bound<&T>, Bound<&T>) {
@@ -115,7 +115,7 @@ impl Core {
         rows.take(SLICE).collect()
     }
 
-    /// The name and the remembered tasks of each framework, also of those that are gone.
+    /// The name and completed tasks of each framework, including removed frameworks.
     pub(in super::super) fn remembered(
         &self,
     ) -> BTreeMap<&FrameworkId, (&str, &VecDeque<EndedTask>)> {

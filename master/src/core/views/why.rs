@@ -1,4 +1,4 @@
-//! Why things stand as they do, in sentences.
+//! Explains the state of a framework, agent, task or role in sentences.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use super::super::io::Refusal;
 use super::super::text::{NAMED, brief, holders, span, truncated};
 use super::{agent_state, ended_view, scalars_of};
 
-/// What there can be several of with one name.
+/// The kinds of subject. Subjects of different kinds can share a name.
 const KINDS: [&str; 4] = ["framework", "agent", "task", "role"];
 
 impl Core {
@@ -66,7 +66,7 @@ impl Core {
         )))
     }
 
-    /// By id, else by name; of several with one name, a connected one.
+    /// Finds a framework by id, then by name. If several have the name, prefers a connected one.
     fn find_framework(&self, subject: &str) -> Option<&Framework> {
         let by_id = FrameworkId::parse(subject).ok();
         if let Some(framework) = by_id.and_then(|id| self.frameworks.get(&id)) {
@@ -133,7 +133,7 @@ impl Core {
         lines
     }
 
-    /// That not everything is decided yet, while a round is under way.
+    /// A note that allocation is not final, if a round is in progress.
     pub(super) fn why_undecided(&self) -> Option<String> {
         self.allocator.under_way().map(|round| round.to_string())
     }
@@ -184,7 +184,7 @@ impl Core {
         };
         Some(match group.first()? {
             reason if reason.agent().is_none() => reason.to_string(),
-            // Those that lack least come first.
+            // The agents with the smallest shortfall come first.
             reason @ Unoffered::Demand { .. } => format!(
                 "{who} {have} no room for the demand; the closest fit: {}",
                 reason.sentence()
@@ -408,7 +408,7 @@ impl Core {
         lines
     }
 
-    /// The remembered tasks of one framework, newest last; for tests.
+    /// The completed tasks of one framework, newest last. For tests.
     #[doc(hidden)]
     pub fn ended_tasks(&self, framework: &FrameworkId) -> Vec<allot::TaskView> {
         let live = self.frameworks.get(framework);

@@ -77,7 +77,7 @@ impl AccessService {
             secret: sealed.map_err(internal)?.into(),
         };
         let add = |access: &mut Access| {
-            // The caller may have been removed, and the name given to another, since the gate.
+            // Since authentication, the caller may have been removed and the name reassigned.
             if let Certified::Somebody(identity) = shown {
                 access.certified(identity).map_err(denied)?;
             }
@@ -99,7 +99,8 @@ impl AccessService {
         self.core.update(remove).await
     }
 
-    /// The owner of an access key, and the signing key of `asked` if its date is current.
+    /// Returns the owner of an access key, and the signing key for the requested scope if its date
+    /// is current.
     pub(super) fn signer(
         &self,
         access: &Access,

@@ -23,7 +23,7 @@ pub(super) const READ_MAX: u32 = 100_000;
 /// so that they cannot fill the registry's disk.
 const ANONYMOUS_PER_MINUTE: u32 = 600;
 
-/// The log; clones write to the same file.
+/// A handle to the audit log. Clones write to the same file.
 #[derive(Debug, Clone)]
 pub(in super::super) struct Audit {
     path: Arc<PathBuf>,
@@ -47,7 +47,7 @@ impl Writer {
         }
     }
 
-    /// Reports the denials that were left out, once their minute is over.
+    /// Logs the number of omitted denials once their minute has passed.
     fn start_minute(&mut self, now: Timestamp) {
         let minute = now.as_millis() / 60_000;
         if self.anonymous.0 == minute {
@@ -67,7 +67,8 @@ impl Writer {
 }
 
 impl Audit {
-    /// In this directory. If the file cannot be opened, calls go on and a warning is logged.
+    /// Opens the log in a directory. If the file cannot be opened, a warning is logged and calls
+    /// are still served.
     pub(in super::super) fn open(folder: &Path) -> Self {
         let path = folder.join(FILE);
         let mut options = OpenOptions::new();

@@ -87,7 +87,7 @@ impl Call {
         self.object.get().cloned().unwrap_or_default()
     }
 
-    /// Has the request written to the audit log even if it succeeds.
+    /// Marks the request to be written to the audit log even if it succeeds.
     pub(in super::super) fn audit(&self) {
         self.is_audited.store(true, Ordering::Relaxed);
     }

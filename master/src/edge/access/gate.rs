@@ -1,8 +1,8 @@
-//! What stands before every request: who asks, and whether such may ask that at all.
+//! The middleware that authenticates every request and checks that the caller may use its path.
 //!
-//! One table says what each path needs; one that is not in it needs everything. What a right is
-//! about, a role or a task, is known to whoever answers: he finds the [`Call`] beside the request and
-//! asks it.
+//! One table maps each path to its requirement. A gRPC method that is not in the table requires
+//! full administrator permission. Only the handler knows the object of a permission, such as a role
+//! or a task: it checks that through the [`Call`] attached to the request.
 
 use std::sync::Arc;
 
@@ -20,31 +20,31 @@ pub(in super::super) use super::call::Call;
 use super::call::Proof;
 use super::{Security, sign_in};
 
-/// Where a page is mounted.
+/// The path under which the web UI is mounted.
 const PAGE: &str = "/ui/";
 
 pub(in super::super) fn denied(why: Denied) -> Status {
     Status::permission_denied(why.to_string())
 }
 
-/// What a path needs.
+/// The access requirement of a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Needs {
-    /// Nothing: whoever looks for a cluster must find it.
+    /// No requirement, so that any client can discover the cluster.
     Nothing,
-    /// A secret or a token in the request itself, on a way where nobody reads along.
+    /// A secret or token in the request itself, over an encrypted connection.
     Secret,
-    /// To be of this kind.
+    /// The caller must be this kind of principal.
     Kind(Kind),
-    /// This right, somewhere; whoever answers knows where.
+    /// This permission on at least one object. The handler checks the specific object.
     Somewhere(Right),
-    /// This right, everywhere.
+    /// This permission on the whole cluster.
     Everywhere(Right),
-    /// To be somebody, or to have been.
+    /// A client certificate, which may have expired.
     Known,
 }
 
-/// What a path needs, and whether the log tells of it also when it was allowed.
+/// Returns a path's requirement, and whether allowed requests are audited too.
 fn needs(path: &str) -> (Needs, bool) {
     let Some((service, method)) = path
         .strip_prefix("/allot.v1.")
@@ -66,7 +66,8 @@ fn needs(path: &str) -> (Needs, bool) {
         };
     };
     match (service, method) {
-        // Masters of other clusters ask for the status, to find out whose a master is.
+        // Masters of other clusters request the status to find out which cluster a master belongs
+        // to.
         ("Masters", "GetLeader" | "GetStatus") | ("Access", "WhoAmI") => (Needs::Nothing, false),
         ("Masters", "Deliver") | ("Access", "Login") => (Needs::Secret, false),
         ("Masters", "Join") | ("Access", "Enroll") => (Needs::Secret, true),
@@ -95,7 +96,8 @@ fn needs(path: &str) -> (Needs, bool) {
     }
 }
 
-/// Who comes in the clear, in the words of `allot secure status`; nobody whom nothing shuts out.
+/// The kind of an unauthenticated caller, as `allot secure status` shows it. `None` if the path
+/// never rejects such callers.
 fn kind_of(needs: Needs) -> Option<&'static str> {
     match needs {
         Needs::Nothing | Needs::Secret => None,
@@ -110,7 +112,7 @@ fn authorization(headers: &HeaderMap) -> Option<&str> {
 }
 
 impl Security {
-    /// Who asks, if such may ask that.
+    /// Authenticates the caller and checks the path's requirement.
     async fn admit(
         &self,
         needs: Needs,
@@ -128,11 +130,11 @@ impl Security {
         }
         if matches!(needs, Needs::Nothing | Needs::Secret) {
             let caller = self.caller(peer, authorization).await;
-            // What is worth nothing does no harm here.
+            // Invalid credentials are harmless here.
             return Ok(caller.unwrap_or_else(|_| Caller::anonymous(Vec::new())));
         }
         if needs == Needs::Known && peer.and_then(super::known).is_some() {
-            // Whoever answers looks again, with what he asks for.
+            // The handler checks the caller again, against the contents of the request.
             return Ok(Caller::anonymous(Vec::new()));
         }
         let caller = self.caller(peer, authorization).await;
@@ -162,11 +164,11 @@ impl Security {
     }
 }
 
-/// Why somebody is not let in.
+/// The reason that a request is rejected.
 enum Refused {
-    /// Nobody knows who he is.
+    /// The caller is not authenticated.
     Unknown(String),
-    /// He may not.
+    /// The caller does not have the permission.
     Denied(Caller, String),
 }
 
@@ -190,13 +192,13 @@ impl Refused {
     }
 }
 
-/// Every request comes by here.
+/// The middleware that every request passes through.
 pub(in super::super) async fn gate(
     State(security): State<Security>,
     mut request: Request,
     next: Next,
 ) -> Response {
-    // The page knows more of its own names, and looks by itself.
+    // The web UI knows additional hostnames of its own, and checks the origin itself.
     if origin::is_foreign(&request, &[]) && !request.uri().path().starts_with(PAGE) {
         return origin::refusal();
     }
@@ -238,7 +240,7 @@ pub(in super::super) async fn gate(
                 response
             };
         }
-        // The browser would ask for a password, and send it in the clear.
+        // The browser would prompt for a password and send it in plaintext.
         Err(_) if path.starts_with(PAGE) && !is_encrypted => return to_https(&request),
         Err(refused) => refused,
     };
@@ -246,7 +248,7 @@ pub(in super::super) async fn gate(
         Refused::Unknown(why) => (Caller::anonymous(Vec::new()), why),
         Refused::Denied(caller, why) => (caller.clone(), why),
     };
-    // A revoked certificate still says whose it was.
+    // A revoked certificate still identifies its owner.
     let revoked = proof.peer.as_ref().and_then(super::known);
     let revoked = revoked.filter(|_| caller.name().is_none());
     let caller = revoked.map_or(caller, |identity| Caller::of(identity, Vec::new()));
@@ -265,8 +267,8 @@ pub(in super::super) async fn gate(
     response
 }
 
-/// The responses that can go on for long. The streams of agents and frameworks are ended by their
-/// readers, which must also tell the core.
+/// Whether the response can be long-lived. Agent and framework streams are closed by their readers
+/// instead, which must also notify the core.
 fn is_stream(path: &str) -> bool {
     let method = path.strip_prefix("/allot.v1.").unwrap_or_default();
     path.starts_with("/ui/api/")

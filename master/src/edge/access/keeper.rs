@@ -1,8 +1,8 @@
-//! This master's own certificate, and the one of whoever administers the cluster.
+//! Issues and renews this master's own certificate and the cluster administrator's certificate.
 //!
-//! Every master can sign: the authority's key is in the registry, sealed with the secret that masters
-//! show each other. So each makes its own certificate as soon as there is an authority, and again when
-//! half of its life is over or another authority signs.
+//! Every master can sign: the CA's key is in the registry, encrypted with the masters' shared
+//! secret. Each master therefore issues its own certificate as soon as there is a CA, and renews it
+//! when half of its lifetime has passed or the signing CA changes.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,9 +26,9 @@ use super::{AccessService, service};
 use crate::access::{ADMIN, Access};
 use crate::edge::RegistryError;
 
-/// The administrator's credentials, beside the registry.
+/// The administrator's credentials file, in the data directory.
 pub(in super::super) const ADMIN_FILE: &str = "admin.pem";
-/// How often certificates are looked at.
+/// How often the certificates are checked.
 const LOOK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Why the cluster's sealing key or CA is unavailable.
@@ -51,13 +51,14 @@ pub(in crate::edge) enum ClusterKeyError {
     CreateSecret { error: Box<RegistryError> },
 }
 
-/// What opens the authority's key.
+/// The key material that decrypts the CA's key.
 #[derive(Debug, Clone)]
 pub(in super::super) struct Keys {
     pub(in super::super) cluster: String,
-    /// What masters show each other.
+    /// The masters' shared secret.
     pub(in super::super) secret: Option<String>,
-    /// Where a master that started without a secret creates one, and that secret.
+    /// For a master that started without a secret: the directory in which to create one, and the
+    /// secret once created.
     pub(in super::super) made: Arc<(PathBuf, tokio::sync::OnceCell<String>)>,
 }
 
@@ -88,7 +89,7 @@ impl Keys {
         Seal::of(secret).ok_or(ClusterKeyError::KeyDerivation)
     }
 
-    /// The authority that signs.
+    /// Decrypts and returns the signing CA.
     pub(super) fn open(&self, access: &Access) -> Result<Authority, ClusterKeyError> {
         let record = access.authorities().first();
         let record = record.ok_or(ClusterKeyError::NoCa)?;
@@ -97,7 +98,7 @@ impl Keys {
         Authority::open(&record.id, &record.certificate, &key).map_err(ClusterKeyError::Authority)
     }
 
-    /// Another authority, for which the one that signs vouches.
+    /// Creates a new CA, cross-signed by the current signing CA.
     pub(super) fn make(&self, access: &Access) -> Result<AuthorityRecord, ClusterKeyError> {
         let next = Authority::make(now())?;
         let vouched = if access.is_secured() {
@@ -130,22 +131,22 @@ pub(super) fn seal_authority(
     })
 }
 
-/// What the keeper is made of.
+/// The background task that keeps the certificates current.
 pub(in super::super) struct Keeper {
     pub(in super::super) service: AccessService,
     pub(in super::super) view: watch::Receiver<View>,
     pub(in super::super) folder: PathBuf,
-    /// The names and addresses under which this master serves.
+    /// The hostnames and addresses under which this master serves.
     pub(in super::super) hosts: Vec<String>,
     pub(in super::super) name: String,
-    /// Make an authority where there is none.
+    /// Whether to create a CA if there is none.
     pub(in super::super) secures: bool,
-    /// Whether other masters may be spoken to in the clear.
+    /// Whether plaintext connections to other masters are allowed.
     pub(in super::super) speaks_clear: Arc<AtomicBool>,
 }
 
 impl Keeper {
-    /// Runs as long as the master.
+    /// Runs for the lifetime of the master.
     pub(in super::super) async fn run(mut self) {
         let mut table = self.service.security.table.clone();
         let mut view = self.view.clone();
@@ -158,7 +159,7 @@ impl Keeper {
                 }
                 if leads {
                     let expire = |access: &mut Access| Ok(((), access.end_sessions(None, now())));
-                    // The next look tries again.
+                    // The next check retries.
                     let _ = self.service.core.update(expire).await;
                 }
                 let clear = published.access.takes_anybody();
@@ -182,7 +183,8 @@ impl Keeper {
         }
     }
 
-    /// Makes the first table. A cluster that nobody has come to yet takes nobody in the clear.
+    /// Creates the initial access table. A cluster that has no agents yet requires authentication
+    /// from the start.
     async fn begin(&self) -> Result<(), Status> {
         let is_young = self.view.borrow().n_agents == 0;
         let keys = &self.service.keys;
@@ -210,7 +212,7 @@ impl Keeper {
         let is_of_today = |credentials: &Credentials| {
             let held = credentials.material();
             let knows = held.is_some_and(|held| {
-                // By these one finds back who lost everything else.
+                // A holder that has lost all other state uses these addresses to find the cluster.
                 let knows_all = masters.iter().all(|master| held.masters.contains(master));
                 let behind = held.chain.iter().skip(1).map(|c| c.as_ref());
                 knows_all

@@ -73,7 +73,7 @@ type Client = oauth2::Client<
     EndpointSet,
 >;
 
-/// What a browser keeps between leaving for the provider and returning.
+/// The login state that a browser stores between the redirect to the provider and the callback.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Attempt {
     issuer: String,
@@ -193,7 +193,7 @@ impl AccessService {
         })
     }
 
-    /// Validates the ID token and starts a session. Returns its id, user and end.
+    /// Validates the ID token and starts a session. Returns its id, user and expiry time.
     async fn start_session(
         &self,
         (issuer, tokens): (&IssuerRecord, &Tokens),
@@ -286,7 +286,7 @@ impl AccessService {
         Ok(ReceiverStream::new(stream))
     }
 
-    /// The provider's URL at which a browser logs in, and what it must bring back to `redirect`.
+    /// Returns the provider's login URL, and the state that the browser must present at `redirect`.
     pub(super) async fn browser_login(
         &self,
         issuer: Option<&str>,

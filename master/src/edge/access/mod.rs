@@ -1,12 +1,16 @@
-//! Certificates, rights and the log of who did what, around the table in [`crate::access`].
+//! Authentication, authorization, certificates and audit logging, on top of the table in
+//! [`crate::access`].
 //!
-//! - this file: what all of it shares, and who somebody is. `passwords`: whether one is right.
-//!   [`gate`](self::gate): what stands before every request. `service`: what operators and newcomers ask. `keeper`: this master's own
-//!   certificate. `streams`: rights of those who stay connected. `update`:
-//!   the way into the registry. `audit`: the log. `vouchers`: how the page asks others for a visitor.
-//! - `call`: one request and its caller. `secrets`: the Secrets service. `references`: secrets in tasks.
+//! - This file: shared state and caller authentication. `passwords`: password verification.
+//!   [`gate`](self::gate): the middleware in front of every request. `service`: the API for
+//!   operators and enrolling clients. `cert_renewal`: this master's own certificate. `streams`:
+//!   permission checks on open streams. `update`: writes to the registry. `audit`: the audit log.
+//!   `vouchers`: the web UI's requests to other processes on a visitor's behalf.
+//! - `call`: one request and its caller. `secrets`: the Secrets service. `references`: secrets in
+//!   tasks.
 //! - `providers`: OpenID discovery and keys. `login`: the OAuth flows. `sign_in`: their web pages.
-//! - `provisioning`: the calls of the controller of agent pools. `access_keys`: keys for AWS clients.
+//! - `provisioning`: the calls of the controller of agent pools. `access_keys`: keys for AWS
+//!   clients.
 
 mod access_keys;
 pub(super) mod audit;
@@ -42,22 +46,22 @@ use crate::access::jwt::{self, Purpose};
 use passwords::{Claim, Passwords, Tried};
 pub(super) use service::AccessService;
 
-/// Callers in the clear that are remembered.
+/// The maximum number of unauthenticated callers that are recorded.
 const CLEAR_MAX: usize = 1000;
-/// For how long.
+/// How long an unauthenticated caller stays recorded, in seconds.
 const CLEAR_KEPT: f64 = 24.0 * 3600.0;
 
-/// The table as of the last commit that this master applied.
+/// The access table as of the last commit that this master applied.
 #[derive(Debug, Default)]
 pub(super) struct Published {
     pub(super) access: Access,
-    /// Of its key in the store.
+    /// The version of the table's key in the store.
     pub(super) version: u64,
-    /// Of the trusted CAs, for every client that looks for the leader.
+    /// The fingerprints of the trusted CAs, sent to every client that looks up the leader.
     pub(super) fingerprints: Vec<String>,
 }
 
-/// Shared by everything that asks who somebody is.
+/// The state shared by all code that authenticates callers.
 #[derive(Debug, Clone)]
 pub(super) struct Security {
     pub(super) table: watch::Receiver<Arc<Published>>,
@@ -105,10 +109,10 @@ impl Security {
         Arc::clone(&self.table.borrow())
     }
 
-    /// Who somebody is, by his certificate, else by what he says in `authorization`.
+    /// Authenticates a caller by client certificate, or else by the `authorization` header.
     ///
     /// # Errors
-    /// What he shows is worth nothing.
+    /// The credentials are invalid.
     pub(super) async fn caller(
         &self,
         peer: Option<&Peer>,
@@ -135,10 +139,10 @@ impl Security {
         self.said(access, said, &from.unwrap_or_default()).await
     }
 
-    /// Who somebody is by a header of HTTP that came from this address.
+    /// Authenticates a caller by an `Authorization` header that was sent from the address `from`.
     ///
     /// # Errors
-    /// It is worth nothing.
+    /// The credentials are invalid.
     pub(super) async fn said(
         &self,
         access: &Access,
@@ -192,7 +196,7 @@ impl Security {
         }
     }
 
-    /// Notes that somebody came who would be shut out once proof is required.
+    /// Records a caller that would be rejected once authentication is required.
     fn note_clear(&self, kind: &str, peer: &Peer) {
         let address = peer.address.ip().to_string();
         let last = now().as_secs_f64();
@@ -215,7 +219,8 @@ impl Security {
     }
 }
 
-/// Somebody who showed a certificate, also one whose time is over: he may ask for the next.
+/// The identity in a peer's certificate. An expired certificate counts too, so that its holder can
+/// renew it.
 pub(super) fn known(peer: &Peer) -> Option<&Identity> {
     match &peer.certified {
         Certified::Somebody(identity) => Some(identity),

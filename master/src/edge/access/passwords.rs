@@ -1,4 +1,5 @@
-//! Passwords that people chose: slow to try, remembered when right, and counted when wrong.
+//! Verification of user-chosen passwords: a slow hash, a cache of successes and a rate limit on
+//! failures.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -11,21 +12,21 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tracing::warn;
 
-/// Passwords that are tried at the same time: each takes a core for a tenth of a second.
+/// The maximum number of concurrent verifications: each takes a core for a tenth of a second.
 const TRIED_AT_ONCE: usize = 2;
-/// How long a password that was right need not be tried again.
+/// How long a successful verification is cached.
 const REMEMBERED: Duration = Duration::from_secs(60);
-/// Wrong ones for one name from one address, until that address has to wait.
+/// The number of failed attempts for one name from one address after which that address is blocked.
 const WRONG_MAX: u32 = 10;
-/// How long it waits after the last one.
+/// How long the block lasts after the last failed attempt.
 const WAIT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(super) struct Passwords {
     tries: Semaphore,
-    /// By the hash of name and password.
+    /// Successful verifications, keyed by the hash of name and password.
     right: Mutex<BTreeMap<Vec<u8>, Instant>>,
-    /// By the address and the name; those that are being tried count, too.
+    /// Failed attempts, keyed by address and name. Attempts in progress count as failed.
     wrong: Mutex<BTreeMap<(String, String), Wrong>>,
 }
 
@@ -35,16 +36,16 @@ struct Wrong {
     last: Instant,
 }
 
-/// What a password is worth.
+/// The result of verifying a password.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Tried {
     Right,
     Wrong,
-    /// Nobody looked: too many were wrong.
+    /// The password was not verified, because too many attempts failed.
     TooOften,
 }
 
-/// Somebody who says a name and a password.
+/// A name and a password, with the address of the client that presented them.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Claim<'a> {
     pub(super) name: &'a str,
@@ -61,7 +62,7 @@ impl Passwords {
         }
     }
 
-    /// Counts a try as wrong until it proves right; false: there were too many.
+    /// Counts an attempt as failed until it succeeds. Returns false if too many have failed.
     fn begin(&self, claim: &Claim<'_>) -> bool {
         let mut wrong = self.wrong.lock().unwrap_or_else(PoisonError::into_inner);
         wrong.retain(|_, wrong| wrong.last.elapsed() < WAIT);
@@ -84,7 +85,7 @@ impl Passwords {
         true
     }
 
-    /// Tries one. Takes as long for a name that nobody has.
+    /// Verifies a password. Takes the same time for an unknown name.
     pub(super) async fn try_out(&self, claim: Claim<'_>, hash: Option<String>) -> Tried {
         let Claim { name, password, .. } = claim;
         let of = hash.as_deref().unwrap_or_default();
@@ -123,7 +124,7 @@ fn is_right(password: &str, hash: Option<String>) -> bool {
     exists && verified.is_ok()
 }
 
-/// What is kept of a password that a person chose.
+/// Returns the hash to store for a user-chosen password.
 pub(super) fn hash_password(password: &str) -> Option<String> {
     let random = uuid::Uuid::new_v4();
     let salt = SaltString::encode_b64(random.as_bytes()).ok()?;

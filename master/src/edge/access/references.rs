@@ -99,7 +99,7 @@ fn references(accept: Option<&mut scheduler::call::Accept>) -> Vec<(&str, &mut S
             commands.extend(task.health_check.as_mut().and_then(|h| h.command.as_mut()));
             let check = task.check.as_mut().and_then(|check| check.command.as_mut());
             commands.extend(check.map(|check| &mut check.command));
-            // A group fails as a whole, so its first task stands for its executor.
+            // A group fails as a whole, so its executor's secrets are attributed to its first task.
             for executor in task
                 .executor
                 .as_deref_mut()

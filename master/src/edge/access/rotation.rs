@@ -29,7 +29,7 @@ impl AccessService {
         (kind, name): &(Kind, String),
         machine: Option<&str>,
     ) {
-        // Masters are asked directly.
+        // Masters need no record: they are queried directly.
         let Some(authority) = access
             .authorities()
             .first()
@@ -92,7 +92,7 @@ impl AccessService {
             .collect())
     }
 
-    /// The facts that a change needs about certificates: none, unless it retires a CA.
+    /// The certificate data that a change needs: none, unless it retires a CA.
     pub(super) async fn census_for(&self, change: &Change) -> Result<Census, Status> {
         match change {
             Change::Retire(_) | Change::ForceRetire(_) => self.census().await,

@@ -22,7 +22,7 @@ use crate::core::{Reply, Request as Asked};
 /// The largest secret: it travels with each task that uses it.
 const VALUE_MAX: usize = 64 * 1024;
 const PATH_MAX: usize = 512;
-/// The most that the secrets below one top-level path hold, so that one team cannot fill the store.
+/// The size limit for all secrets below one top-level path, so that one team cannot fill the store.
 const TEAM_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The path with one leading slash.

@@ -1,4 +1,5 @@
-//! What newcomers and operators ask: certificates, tokens and rights.
+//! The Access service: certificates, tokens and permissions, for joining components and for
+//! operators.
 
 use allotment_client::audit::{BATCH_MAX, time_of};
 use allotment_proto::allot;
@@ -26,14 +27,14 @@ use crate::access::change::{Done, Fresh};
 use crate::access::{self, Access};
 use crate::core::{Reply, Request as Asked};
 
-/// The most names and addresses in one certificate.
+/// The maximum number of host names and addresses in one certificate.
 const HOSTS_MAX: usize = 16;
-/// The most certificates between the cluster's authority and one that others know.
+/// The maximum number of certificates between the cluster's CA and an externally trusted root.
 const CHAIN_MAX: usize = 5;
-/// News that wait for whoever asked who somebody is; each is the whole.
+/// The number of updates buffered for an `Identify` stream. Each update is a complete view.
 const NEWS_MAX: usize = 4;
 
-/// The service.
+/// Implements the Access service.
 #[derive(Debug, Clone)]
 pub(in super::super) struct AccessService {
     pub(in super::super) core: CoreService,
@@ -47,13 +48,13 @@ impl AccessService {
         AccessServer::new(self)
     }
 
-    /// The authority that signs, with its key.
+    /// The signing CA, with its private key.
     fn authority(&self) -> Result<Authority, Status> {
         let access = &self.security.published().access;
         self.keys.open(access).map_err(failed_precondition)
     }
 
-    /// A certificate of the authority that signs.
+    /// Issues a certificate with the signing CA.
     pub(super) fn sign(
         &self,
         access: &Access,
@@ -88,7 +89,7 @@ impl AccessService {
         })
     }
 
-    /// Where somebody may say that he serves: nobody but a master where a master does.
+    /// Filters the hosts that a certificate may name. Only a master may name a master's host.
     fn hosts_of(&self, kind: Kind, hosts: &[String]) -> Vec<String> {
         let masters = self.view.borrow().masters.clone();
         let of_a_master = |host: &String| {
@@ -107,7 +108,7 @@ impl AccessService {
         hosts.take(HOSTS_MAX).cloned().collect()
     }
 
-    /// Random numbers, and what takes time, for a change.
+    /// Computes the inputs of a change that are random or slow to produce.
     pub(super) async fn fresh(&self, change: &Change) -> Result<Fresh, Status> {
         let random = |bytes| random_hex(bytes).map_err(|e| Status::internal(e.to_string()));
         let mut fresh = Fresh {
@@ -143,8 +144,8 @@ impl AccessService {
         Ok(fresh)
     }
 
-    /// Who came in the clear lately, and who is connected that way: agents and frameworks stay so for
-    /// as long as they live.
+    /// Lists recent plaintext clients, and the agents and frameworks connected in plaintext. Agents
+    /// and frameworks stay in plaintext for as long as they run.
     async fn in_the_clear(&self) -> Result<Vec<allot::ClearView>, Status> {
         let mut seen = self.security.seen_in_the_clear();
         seen.retain(|seen| seen.kind == "client");
@@ -182,7 +183,7 @@ impl AccessService {
         Ok(seen)
     }
 
-    /// The token as people copy it.
+    /// Formats a token in the form that users copy.
     pub(super) fn token(&self, change: &Change, (id, secret): (String, String)) -> String {
         if matches!(change, Change::SetPassword(_)) {
             return secret;
@@ -198,7 +199,8 @@ impl AccessService {
         invitation.to_string()
     }
 
-    /// The caller for whoever serves him, and the task that he wants something of.
+    /// Identifies a caller for the component that serves it, and describes the task that the
+    /// request concerns.
     async fn identified(
         &self,
         asker: &Certified,
@@ -236,7 +238,8 @@ impl AccessService {
         Ok(view)
     }
 
-    /// What a task belongs to, and the principal of its framework, as far as anybody remembers.
+    /// Returns a task's role, app and owner, and the principal of its framework, as far as they are
+    /// still known.
     async fn task(
         &self,
         framework: &str,
@@ -261,10 +264,10 @@ impl AccessService {
             // The list also has tasks whose ids only start with this one.
             Ok(Reply::Tasks(tasks)) => tasks.into_iter().find(|known| Some(&*known.id) == task),
             Ok(_) => return Err(mismatch()),
-            // Forgotten, or never heard of.
+            // The task is no longer retained, or never existed.
             Err(_) => None,
         };
-        // The custom executor of the app /a is called like a task of the app /marathon-a.
+        // The custom executor of the app /a has the same id form as a task of the app /marathon-a.
         let named = task.filter(|id| known.is_some() || !id.starts_with("marathon-"));
         let (role, owner) = known.map(|known| (known.role, known.owner)).unzip();
         let one = |roles: &Vec<String>| (roles.len() == 1).then(|| roles[0].clone());
@@ -317,7 +320,7 @@ fn peer<T>(request: &Request<T>) -> Result<&Peer, Status> {
     found.ok_or_else(|| Status::internal("the request has no identity; this is a bug"))
 }
 
-/// A name that tells one machine from another of the same name.
+/// Returns a name with a random suffix, which distinguishes machines that have the same name.
 fn name_of(wanted: Option<&str>, kind: Kind) -> Result<String, Status> {
     let plain = |c: &char| c.is_ascii_alphanumeric() || *c == '-' || *c == '.';
     let wanted: String = wanted
@@ -486,7 +489,7 @@ impl AccessApi for AccessService {
                 .vouchers
                 .redeem(now(), asker.principal(), request);
         }
-        // Before the first answer, so that a change during it is not missed.
+        // Marked before the first response, so that a concurrent change is not missed.
         let mut sees = self.security.table.clone();
         sees.mark_unchanged();
         let first = self.identified(&asker, &request).await?;
@@ -613,7 +616,7 @@ impl AccessApi for AccessService {
     }
 }
 
-/// What a change is about, for the log. Never a secret.
+/// Describes the object of a change for the audit log. Never includes a secret.
 fn about(change: &Change) -> String {
     let named = |what: &str, name: &str| {
         let name: String = name.chars().take(200).collect();
@@ -647,7 +650,7 @@ fn about(change: &Change) -> String {
     }
 }
 
-/// The table for people: no secret, no hash.
+/// The access table as shown to users, without secrets or hashes.
 fn view(access: &Access, clear: Vec<allot::ClearView>, masters: &str) -> allot::AccessView {
     #[expect(clippy::cast_precision_loss, reason = "seconds stay far below 2^53")]
     let seconds = |seconds: u64| seconds as f64;
@@ -706,7 +709,7 @@ fn view(access: &Access, clear: Vec<allot::ClearView>, masters: &str) -> allot::
     }
 }
 
-/// For whoever makes the first table.
+/// Creates the initial access table, with a new CA.
 pub(super) fn first(keys: &Keys, takes_anybody: bool) -> Result<Access, ClusterKeyError> {
     let authority = Authority::make(now())?;
     let record = seal_authority(keys, &authority, None)?;

@@ -30,7 +30,7 @@ pub(in super::super) fn router(service: AccessService) -> Router {
         .route("/ui/login", get(login))
         .route("/ui/login/callback", get(callback))
         .route("/ui/logout", get(logout))
-        // The gate makes the browser ask for a password here.
+        // The authentication middleware makes the browser prompt for a password here.
         .route("/ui/password", get(async || Redirect::to("/ui/")))
         .with_state(service)
 }
@@ -43,7 +43,7 @@ fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     pairs.find_map(|pair| pair.trim().strip_prefix(name)?.strip_prefix('='))
 }
 
-/// Without `seconds` the cookie ends with the browser.
+/// Without `seconds` the cookie expires when the browser closes.
 fn set_cookie(name: &str, value: &str, seconds: Option<u64>) -> (header::HeaderName, String) {
     let age = seconds.map_or_else(String::new, |seconds| format!("; Max-Age={seconds}"));
     let line = format!("{name}={value}; Path=/ui; Secure; HttpOnly; SameSite=Lax{age}");
@@ -86,7 +86,7 @@ fn page(status: StatusCode, body: &str) -> Response {
     (status, headers, Html(html)).into_response()
 }
 
-/// The choice of ways to sign in, if a provider allows logins.
+/// The page that lists the sign-in methods, if a provider allows logins.
 pub(super) fn choices(access: &Access) -> Option<Response> {
     let issuers = access.issuers().iter();
     let links: String = issuers

@@ -1,8 +1,8 @@
-//! What frameworks and agents say on their streams, with what the master knows of who says it.
+//! Authorization of the calls that frameworks and agents send on their streams.
 //!
-//! Who somebody is stands beside the stream; what he may launch, and as whom, is looked at call by
-//! call. A call that needs a right which he lacks goes on with the sentence in it, and the core
-//! rejects it. And a stream ends when whoever opened it is not let in any more.
+//! The caller's identity is attached to the stream. What it may launch, and as which user, is
+//! checked for each call. A call that lacks a permission is forwarded with the denial message in
+//! it, and the core rejects it. A stream ends when its caller loses access.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, OnceLock};
@@ -15,8 +15,11 @@ use allotment_security::{Caller, Denied, Kind, Object, Right};
 
 use super::gate::Call;
 
-/// A call as the core may hear it, by the caller's current permissions. Changes and denials go to
-/// the audit log. With `per_task`, a task that is denied does not affect the others of its call.
+/// Checks a call against the caller's current permissions, and returns it as the core should
+/// receive it.
+///
+/// Changes and denials go to the audit log. With `per_task`, a task that is denied does not affect
+/// the others of its call.
 pub(in super::super) fn admit(
     stream: &Call,
     call: scheduler::Call,
@@ -51,7 +54,7 @@ pub(in super::super) fn admit(
     })
 }
 
-/// What a call changes. Nothing, if it only declines offers or acknowledges.
+/// The objects that a call changes. Empty if it only declines offers or acknowledges.
 fn objects(call: &scheduler::Call) -> Vec<String> {
     let subscribe = call.subscribe.iter().map(|call| &call.framework_info);
     let described = subscribe.chain(
@@ -110,7 +113,7 @@ fn objects(call: &scheduler::Call) -> Vec<String> {
     objects
 }
 
-/// The roles that a framework subscribes to; `*` if it names none in the old way or the new.
+/// The roles that a framework subscribes to; `*` if it names none in either `role` or `roles`.
 fn roles(info: &FrameworkInfo) -> Vec<&str> {
     use allotment_proto::mesos::framework_info::capability::Type;
     let is_multi_role = info
@@ -181,7 +184,8 @@ fn may_launch(
         .try_for_each(|user| caller.may_run_as(user))
 }
 
-/// Looks at what a framework says of itself, and writes down whose it is.
+/// Authorizes the principal, roles and user in a `FrameworkInfo`, and sets its principal to the
+/// caller.
 fn describes(caller: &Caller, info: &mut FrameworkInfo) -> Result<(), Denied> {
     if let Some(name) = caller.name() {
         let named = info.principal.as_deref().filter(|named| !named.is_empty());
@@ -200,16 +204,17 @@ fn describes(caller: &Caller, info: &mut FrameworkInfo) -> Result<(), Denied> {
     caller.may_run_as(&info.user)
 }
 
-/// What a framework was allowed when it subscribed, and must stay allowed while it is connected.
+/// The `FrameworkInfo` that was authorized at subscription. It must stay authorized while the
+/// framework is connected.
 #[derive(Debug, Default)]
 pub(in super::super) struct Subscription {
     info: Mutex<Option<FrameworkInfo>>,
-    /// Of the first call. The core rejects a second SUBSCRIBE.
+    /// Taken from the first call. The core rejects a second SUBSCRIBE.
     has_mesos_semantics: OnceLock<bool>,
 }
 
 impl Subscription {
-    /// Notes the description in a call that was admitted.
+    /// Records the `FrameworkInfo` of a call that was admitted.
     pub(in super::super) fn note(&self, call: &scheduler::Call) {
         self.has_mesos_semantics
             .get_or_init(|| call.mesos_semantics());

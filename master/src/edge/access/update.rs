@@ -1,4 +1,4 @@
-//! Changes of the table, by way of the store: all of one, or nothing.
+//! Atomic updates of the access table through the store.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,16 +11,16 @@ use super::Published;
 use crate::access::{Access, KEY, NAMESPACE};
 use crate::core::{Reply, Request as Asked};
 
-/// How often a change is tried again that came at the same time as another.
+/// The maximum number of attempts for a change that conflicts with concurrent changes.
 const TRIES: usize = 20;
-/// How long a change may take to be seen here once it was agreed on.
+/// How long to wait for a committed change to become visible on this master.
 const SEEN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A change of the table: what came of it, and whether there is anything to write.
+/// The result of a change to the table, and whether the table must be written.
 type Changed<T> = Result<(T, bool), Status>;
 
 impl CoreService {
-    /// Changes the table once the masters have agreed, and returns when this one sees it.
+    /// Commits a change to the access table, and returns when it is visible on this master.
     pub(in super::super) async fn update<T>(
         &self,
         change: impl Fn(&mut Access) -> Changed<T>,
@@ -47,7 +47,7 @@ impl CoreService {
             let newer = |published: &Arc<Published>| published.version != before.version;
             match self.ask(Asked::StoreCommit(commit)).await {
                 Ok(Reply::Committed(_)) => {
-                    // Whoever asked may use it at once.
+                    // The caller may rely on the change immediately.
                     let seen = sees.wait_for(newer);
                     let _ = tokio::time::timeout(SEEN_TIMEOUT, seen).await;
                     return Ok(done);

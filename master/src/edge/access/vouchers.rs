@@ -1,8 +1,9 @@
-//! How the page asks an agent or a framework in its visitor's name without passing his password on.
+//! Vouchers let the web UI call an agent or a framework on behalf of a user without forwarding the
+//! user's password.
 //!
-//! It shows a voucher instead: a word that means something to this master alone, and only when the
-//! one process that it was made for asks who that is. The master then looks at the visitor's own
-//! proof again, so a voucher is never worth more than that proof is now.
+//! A voucher is an opaque token. Only this master can resolve it, and only for the one process that
+//! it was issued for. The master then checks the user's own credentials again, so a voucher never
+//! grants more than those credentials currently do.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -14,10 +15,10 @@ use allotment_types::Timestamp;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-/// How long one holds after the page last showed it.
+/// How long a voucher stays valid after the web UI last used it.
 const VALID: Duration = Duration::from_secs(120);
 
-/// The vouchers that hold, by the value of `Authorization`.
+/// The valid vouchers, keyed by the value of `Authorization`.
 #[derive(Debug)]
 pub(in super::super) struct Vouchers {
     salt: uuid::Uuid,
@@ -44,7 +45,8 @@ impl Vouchers {
         }
     }
 
-    /// The same one each time, so that whoever gets it may remember what it means.
+    /// Issues a voucher. The same user and audience always get the same one, so the recipient can
+    /// cache its identity.
     pub(in super::super) fn give(
         &self,
         now: Timestamp,
@@ -64,7 +66,8 @@ impl Vouchers {
         voucher
     }
 
-    /// The question of `asker` with the visitor in his voucher's place; any other as it is.
+    /// Replaces a voucher issued for `requester` with the user's credentials. Any other request is
+    /// returned unchanged.
     pub(super) fn redeem(
         &self,
         now: Timestamp,

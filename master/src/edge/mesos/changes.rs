@@ -143,7 +143,7 @@ fn rejection(kind: Type, status: Status) -> Failure {
     failure
 }
 
-/// Names a call's object for the audit log, which has only the path otherwise.
+/// Records a call's object for the audit log, which otherwise has only the path.
 #[derive(Clone, Copy)]
 struct Audit<'a> {
     caller: &'a Call,
@@ -166,7 +166,7 @@ impl Audit<'_> {
         agent_id(id)
     }
 
-    /// A role's share is decided in its parent role.
+    /// A role's share is set in its parent role, so the permission is checked there.
     fn of_roles<'a>(self, roles: impl Iterator<Item = &'a str>) -> Result<(), Failure> {
         let roles: Vec<&str> = roles.collect();
         self.about(format!("role {}", roles.join(",")));

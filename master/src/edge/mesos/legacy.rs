@@ -146,7 +146,7 @@ async fn read(
         Legacy::Redirect => {
             let here = || Some(api.core().address.to_string());
             match api.core().leader_elsewhere().unwrap_or_else(here) {
-                // Without a path, because clients take all after `//` for the address.
+                // Without a path, because clients treat everything after `//` as the address.
                 Some(leader) => Redirect::temporary(&format!("//{leader}")).into_response(),
                 None => elsewhere(None, &Uri::from_static("/")),
             }

@@ -276,7 +276,8 @@ pub(super) fn summary(object: &mut Object<'_>, state: &State) {
     });
 }
 
-/// Writes the number of tasks in each state, and the distinct ids of theirs as the member `name`.
+/// Writes the number of tasks in each state, and the distinct results of `id_of` as the member
+/// `name`.
 fn tally<'a>(
     object: &mut Object<'_>,
     tasks: impl Iterator<Item = &'a TaskRow>,

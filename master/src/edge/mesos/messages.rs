@@ -139,7 +139,7 @@ pub(super) fn get_agents(state: &State) -> Vec<u8> {
     out
 }
 
-/// Items by a key of theirs.
+/// Items grouped by a key.
 pub(super) type Groups<'a, T> = BTreeMap<&'a str, Vec<&'a T>>;
 
 pub(super) fn grouped<'a, T>(items: &'a [T], key: impl Fn(&'a T) -> &'a str) -> Groups<'a, T> {

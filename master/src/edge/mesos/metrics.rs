@@ -72,7 +72,7 @@ pub(super) async fn read(api: &Api, caller: &Call) -> Result<Metrics, Failure> {
     Ok(metrics)
 }
 
-/// `None` if the loop drops the question.
+/// Sends a query to a loop. Returns `None` if the loop drops it.
 async fn ask<E, T>(
     queue: &mpsc::Sender<E>,
     question: impl FnOnce(oneshot::Sender<T>) -> E,
@@ -82,7 +82,7 @@ async fn ask<E, T>(
     answered.await.ok()
 }
 
-/// The Raft log stands for Mesos' registrar.
+/// The Raft log is reported as Mesos' registrar.
 async fn registrar(api: &Api, statistics: &Statistics, out: &mut Metrics) {
     let data_dir = api.data_dir.clone();
     let bytes = tokio::task::spawn_blocking(move || folder::registry_bytes(&data_dir));
@@ -114,7 +114,7 @@ async fn registrar(api: &Api, statistics: &Statistics, out: &mut Metrics) {
 fn activity(reading: &core::Metrics, counts: &ActivityCounts, out: &mut Metrics) {
     let calls = |kind: Type| reading.counters.calls_by_type[kind as usize];
     let (to, from) = (counts.to_executors, counts.from_executors);
-    // The two readings are not of one instant.
+    // The two readings are not taken at the same instant.
     let subscriptions = calls(Type::Subscribe).saturating_sub(counts.resubscriptions);
     let all = [
         ("messages_register_framework", subscriptions),

@@ -1,11 +1,11 @@
-//! Mesos' HTTP APIs. They only translate: every decision is the core's.
+//! Mesos' HTTP APIs. They only translate: the core makes every decision.
 //!
-//! - this file: which paths there are, and which of them a follower answers itself.
+//! - this file: routing, and which paths a follower serves itself.
 //! - `scheduler`: `/api/v1/scheduler`. `calls`: the validation of its calls.
 //! - `operator`: the reads of `/api/v1`. `changes`: its changes. `events`: its event stream.
 //! - `state`: the state that a caller may see. `messages`: that state as v1 messages.
 //! - `legacy`: the older endpoints. `legacy_state`: the JSON of `/state` and its parts.
-//! - `metrics`, `flags`: this process under Mesos' names.
+//! - `metrics`, `flags`: this process' metrics and settings under Mesos' names.
 
 mod calls;
 mod changes;
@@ -61,7 +61,7 @@ pub(super) struct Api {
     started_at: Timestamp,
 }
 
-/// What a path leads to.
+/// The endpoint that a path is routed to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Endpoint {
     Scheduler,
@@ -126,7 +126,7 @@ impl Api {
     }
 }
 
-/// Answers a request for one of Mesos' paths, and passes on any other.
+/// Serves a request for one of Mesos' paths, and forwards any other to the next handler.
 pub(super) async fn serve(State(api): State<Arc<Api>>, request: Request, next: Next) -> Response {
     let endpoint = Endpoint::of(request.uri().path());
     let call = request.extensions().get::<Arc<Call>>().cloned();
@@ -166,7 +166,7 @@ fn failure(status: tonic::Status) -> Failure {
     status.into()
 }
 
-/// The master as Mesos' clients expect it.
+/// Sets the version and capabilities that Mesos' clients expect of a master.
 fn present(info: &mut MasterInfo) {
     use master_info::capability::Type;
     info.version = Some(MESOS_VERSION.to_owned());

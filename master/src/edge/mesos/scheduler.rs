@@ -1,7 +1,7 @@
 //! `POST /api/v1/scheduler`.
 //!
 //! The response to SUBSCRIBE is a connection of the core, like a gRPC stream. Other calls arrive as
-//! separate requests, and `Mesos-Stream-Id` says which connection they belong to.
+//! separate requests, and `Mesos-Stream-Id` identifies their connection.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -85,7 +85,7 @@ pub(super) async fn serve(
     if let Some(denied) = call.denied {
         return Err(Failure::new(StatusCode::FORBIDDEN, denied));
     }
-    // These two are durable when they are answered.
+    // These two calls are persisted before the response is sent.
     if matches!(kind, call::Type::UpdateFramework | call::Type::Teardown) {
         let asked = Asked::FrameworkCall(conn, Box::new(call));
         api.core().ask(asked).await.map_err(failure)?;
@@ -133,7 +133,7 @@ fn other_principal(caller: &Call, framework: &str) -> Failure {
     ))
 }
 
-/// Why a call has no subscription, in the order of Mesos' checks and with its words.
+/// Explains why a call has no subscription, in the order of Mesos' checks and with Mesos' messages.
 async fn diagnose(api: &Api, caller: &Call, framework: &str, stream_id: Option<&str>) -> Failure {
     let unknown = || {
         Failure::bad_request(format!(
@@ -207,7 +207,7 @@ async fn subscribe(
             _ = dropped => {}
             _ = revoked => {}
         }
-        // If the loop is gone, so is the connection.
+        // If the loop has stopped, the connection no longer exists.
         let _ = send(&shared, Input::FrameworkClosed { conn }).await;
         shared.streams.lock().remove(&key);
     });

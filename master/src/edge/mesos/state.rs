@@ -1,5 +1,5 @@
-//! Reads the state from the core page by page, keeps what the caller may see, and encodes it on
-//! another thread.
+//! Reads the state from the core page by page, filters it by the caller's permissions, and encodes
+//! it on another thread.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ pub(super) fn sees_framework(caller: &Caller, framework: &FrameworkRow) -> bool 
     caller.can(Right::View, Object::Cluster) || roles.any(|role| sees_role(caller, role.as_str()))
 }
 
-/// Removes from a visible framework what belongs to other teams.
+/// Removes other teams' data from a visible framework.
 pub(super) fn restrict_framework(caller: &Caller, framework: &mut FrameworkRow) {
     framework
         .held

@@ -1,8 +1,9 @@
-//! The relay: a port of the leader for each agent whose own port is unreachable.
+//! The relay: a port on the leader for each agent whose own port is unreachable.
 //!
-//! It copies bytes beside the master's loop, and reads none of them. See `docs/design/relay.md`.
+//! It copies bytes outside the master's event loop, and does not inspect them. See
+//! `docs/design/relay.md`.
 //!
-//! - `ports`: which port an agent gets. `probe`: whether it needs one.
+//! - `ports`: assigns a port to an agent. `probe`: checks whether the agent needs one.
 
 mod ports;
 mod probe;
@@ -29,7 +30,7 @@ use probe::Probe;
 
 /// The route of the service.
 pub(super) const PATH: &str = "/allot.v1.Relay/{*method}";
-/// More than all pools together may have.
+/// Exceeds the maximum size of all agent pools together.
 const AGENTS_MAX: usize = 4096;
 const CONNECTIONS_PER_AGENT_MAX: usize = 256;
 /// Each costs two open files, and up to one stream window while its client does not read.
@@ -112,7 +113,7 @@ impl RelayService {
                 }
                 drop(permits);
             });
-            // If the agent is gone, so is this loop in a moment.
+            // If the agent has disconnected, this loop is about to be cancelled.
             let _ = events.send(Ok(announcement)).await;
         }
     }

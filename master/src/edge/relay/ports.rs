@@ -17,7 +17,7 @@ pub(in super::super) struct Ports {
     /// The host in the URLs of relayed agents.
     host: String,
     range: Option<RangeInclusive<u16>>,
-    /// The ports that an agent may ask for, so that it cannot take one of another service.
+    /// The ports that an agent may request, so that it cannot take another service's port.
     preferable: RangeInclusive<u16>,
 }
 
@@ -66,7 +66,7 @@ impl Ports {
         };
         // A restarted master gives an agent its port again while old connections linger.
         socket.set_reuseaddr(true)?;
-        // Accepted sockets inherit this, so that vanished clients free their places.
+        // Accepted sockets inherit this, so that vanished clients release their connection slots.
         socket.set_keepalive(true)?;
         socket.bind(SocketAddr::new(self.ip, port))?;
         let listener = socket.listen(BACKLOG)?;

@@ -1,7 +1,7 @@
-//! Finds out whether an agent serves at the URL that it states.
+//! Checks whether an agent is reachable at the URL that it advertises.
 //!
 //! The request is always `GET /health`. The caller learns only whether a header that no other
-//! server sends had its value, so it cannot read anything through the master.
+//! server sends had the expected value, so it cannot read anything through the master.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use tonic::Status;
 const HEADER: &str = "allot-instance";
 /// A lost first packet is sent again after one second.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The first and the longest pause between the probes of a relayed agent.
+/// The first and the longest interval between the probes of a relayed agent.
 const RETRY: ExponentialBackoff =
     ExponentialBackoff::new(Duration::from_secs(10), Duration::from_secs(600));
 
@@ -46,7 +46,7 @@ impl Probe {
         Ok(Some(Self { address, value }))
     }
 
-    /// The same text for every failure, so that it says nothing about the address.
+    /// The same text for every failure, so that it reveals nothing about the address.
     pub(super) fn failure(&self) -> String {
         format!("the master cannot reach this agent at {}", self.address)
     }

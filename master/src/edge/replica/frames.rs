@@ -1,4 +1,4 @@
-//! Raft's messages in pieces small enough that a slow link still shows progress.
+//! Splits Raft messages into frames small enough that a slow link still shows progress.
 
 use allotment_proto::allot;
 use allotment_raft::wire;
@@ -8,7 +8,7 @@ use tonic::Status;
 
 const FRAME_LEN: usize = 256 * 1024;
 
-/// A message in pieces.
+/// Splits a message into frames.
 pub(super) fn cut(message: &allot::RaftMessage) -> Vec<allot::RaftFrame> {
     let mut rest = Bytes::from(message.encode_to_vec());
     let mut frames = Vec::new();
@@ -25,20 +25,20 @@ pub(super) fn cut(message: &allot::RaftMessage) -> Vec<allot::RaftFrame> {
     frames
 }
 
-/// The piece after the last one: what a stream brought was taken in.
+/// The frame after the last one, which confirms that a stream's messages were received.
 pub(in super::super) fn end() -> allot::RaftFrame {
     allot::RaftFrame::default()
 }
 
-/// What there is of a message so far.
+/// The frames of a message received so far.
 #[derive(Debug, Default)]
 pub(in super::super) struct Pieces(BytesMut);
 
 impl Pieces {
-    /// The message, when this was its last piece.
+    /// Adds a frame, and returns the message if it was the last one.
     ///
     /// # Errors
-    /// For the sender: the message is too large, or none.
+    /// A status for the sender if the message is too large or cannot be decoded.
     pub(in super::super) fn add(
         &mut self,
         frame: allot::RaftFrame,

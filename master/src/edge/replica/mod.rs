@@ -1,8 +1,8 @@
-//! The loop that owns this master's copy of the registry: Raft's messages, the log's writer, and
-//! the news for the loop that owns the core.
+//! The loop that owns this master's replica of the registry. It handles Raft messages and the log
+//! writer, and sends events to the loop that owns the core.
 //!
-//! It has a thread of its own, so that neither a long turn of the core's loop nor a crowd of
-//! connections costs a heartbeat or an election.
+//! It has its own thread, so that neither a long iteration of the core's loop nor many connections
+//! cause a missed heartbeat or an election.
 
 pub(super) mod frames;
 mod peers;
@@ -36,31 +36,31 @@ pub(super) use requests::{Joined, Overview};
 pub(super) use thread::RaftThread;
 use writer::Writer;
 
-/// How many facts may wait; beyond it whoever brings them waits.
+/// The capacity of the input queue. Senders wait when it is full.
 const QUEUE_MAX: usize = 4096;
-/// How many are taken in at once.
+/// The maximum number of inputs processed in one batch.
 const BATCH: usize = 256;
-/// The election timeout in ticks; a tick is the finest that timers are worth.
+/// The election timeout in ticks. A tick is the finest useful timer resolution.
 pub(crate) const ELECTION_TICKS: u32 = 12;
 /// A log longer than this is replaced by a snapshot.
 const COMPACT_BYTES: usize = 16 * 1024 * 1024;
-/// How much of the log is kept in memory for masters that lag a little.
+/// How much of the log is kept in memory for masters that lag slightly.
 const KEEP_BYTES: usize = 4 * 1024 * 1024;
-/// So many agents a second may come back after a change of leader without being in each other's
-/// way.
+/// The number of agents that can reregister per second after a leader change without delaying each
+/// other.
 pub(super) const RETURNS_PER_SEC: u32 = 10_000;
-/// How long a removed master goes on, so that the others learn that it is removed.
+/// How long a removed master keeps running, so that the others learn of its removal.
 const FAREWELL: Duration = Duration::from_secs(1);
-/// How long a cluster that nobody has come to yet serves nobody, while others may call its master
-/// as a member of theirs: they do so every half a second at least.
+/// How long a new, empty cluster waits before serving, in case another cluster claims this master
+/// as its member. Such claims arrive at least every half second.
 const QUIET: Duration = Duration::from_millis(1500);
 
-/// What reaches the loop.
+/// An input of the replica loop.
 #[derive(Debug)]
 pub(super) enum ToReplica {
-    /// For the log's member.
+    /// An input for the Raft member.
     Raft(RaftInput),
-    /// The core's records.
+    /// Records that the core proposes.
     Propose {
         epoch: u64,
         sequence: u64,
@@ -68,59 +68,59 @@ pub(super) enum ToReplica {
     },
     /// The log cannot be written.
     DiskFailed(StoreError),
-    /// Another master says that this one was removed.
+    /// Another master reports that this one was removed.
     Expelled,
     /// Another cluster counts this master as its member.
     Claimed(Claim),
     /// A member opened a stream.
     Heard {
         from: u64,
-        /// Where it says that it is reached.
+        /// The address that the member advertises.
         address: Option<String>,
-        /// For answers to what comes by the stream.
+        /// The channel for responses to the messages of this stream.
         answers: Option<Answers>,
     },
-    /// A master wants to be a member, or moved.
+    /// A master requests membership, or has a new address.
     Join {
         id: u64,
         address: String,
         answer: oneshot::Sender<Result<Joined, ChangeError>>,
     },
-    /// An operator changes the members.
+    /// An operator changes the membership.
     Change(Change, oneshot::Sender<Result<(), ChangeError>>),
-    /// How is it going?
+    /// Requests the replica's status.
     Inspect(oneshot::Sender<Overview>),
-    /// The registry, and how to make a backup of it.
+    /// Requests a backup of the registry.
     Backup(oneshot::Sender<Vec<u8>>),
-    /// Let another master lead, if one can.
+    /// Transfers leadership to another master, if one can take it.
     Resign,
-    /// The end; answered when all is written.
+    /// Stops the loop. Acknowledged when all writes are complete.
     Stop(oneshot::Sender<()>),
 }
 
-/// What the core's loop hears.
+/// An event that the replica loop sends to the core's loop.
 #[derive(Debug)]
 pub(super) enum News {
-    /// Make a core.
+    /// This master became the leader: create a core.
     Lead {
         epoch: u64,
         term: u64,
         registry: Box<Registry>,
-        /// The group's time, and the machine's at the same moment.
+        /// The Raft group's time, and the local time at the same moment.
         time: (Timestamp, Timestamp),
     },
-    /// Drop the core.
+    /// This master lost its leadership: drop the core.
     Follow,
-    /// Kept, whatever happens.
+    /// A proposal is committed, and so is durable.
     Committed { epoch: u64, sequence: u64 },
-    /// The `host:port` of each master, for a leader.
+    /// The `host:port` of each master. Sent only on the leader.
     Masters(Vec<String>),
-    /// The lease was over and is valid again.
+    /// The lease had expired and is valid again.
     Lease,
 }
 
-/// Until when this master leads for certain, and in which leadership; shared with whoever must know
-/// at any moment.
+/// The time until which this master is certain to be the leader, and the epoch of that leadership.
+/// Shared with all code that must check it at any moment.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Lease {
     epoch: Arc<AtomicU64>,
@@ -128,8 +128,8 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// Whether the leadership of this number may act now. One that is over may not, even when the
-    /// master leads again.
+    /// Whether the leadership with this epoch may act now. A past epoch may not, even if the master
+    /// is the leader again.
     pub(super) fn is_valid(&self, epoch: u64, now: Timestamp) -> bool {
         self.epoch.load(Ordering::Acquire) == epoch
             && now.as_nanos() < self.until.load(Ordering::Acquire)
@@ -148,29 +148,29 @@ impl Lease {
     }
 }
 
-/// What everybody may know: who leads, and how large the cluster is.
+/// The published state of the cluster: its leader and its size.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct View {
-    /// This master leads, and its core takes calls.
+    /// This master is the leader, and its core accepts calls.
     pub(super) leading: bool,
-    /// No other master is needed to decide anything.
+    /// This master is the only voter.
     pub(super) alone: bool,
-    /// Who leads, `host:port`.
+    /// The leader's `host:port`.
     pub(super) leader: Option<String>,
-    /// Whose turn it is to lead after that one, `host:port`.
+    /// The `host:port` of the master that is next in line for leadership.
     pub(super) successor: Option<String>,
     pub(super) term: u64,
-    /// Agents in the registry, to spread their return.
+    /// The number of agents in the registry, used to spread their reregistration.
     pub(super) n_agents: usize,
-    /// Numbers of masters that were removed.
+    /// The ids of removed masters.
     pub(super) removed: Vec<u64>,
-    /// Where all masters are, `host:port` each.
+    /// The `host:port` of every master.
     pub(super) masters: Vec<String>,
 }
 
 impl View {
-    /// Who leads, for clients of the master at `me`: that one, elected a moment ago, leads once it
-    /// has caught up.
+    /// The leader as reported to clients of the master at `me`. If that master was just elected, it
+    /// counts as the leader only once it has caught up.
     pub(super) fn leader_seen_from<'a>(&'a self, me: &'a str) -> Option<&'a str> {
         if self.leading {
             return Some(me);
@@ -178,7 +178,7 @@ impl View {
         self.leader.as_deref().filter(|leader| *leader != me)
     }
 
-    /// Over how many seconds agents spread their return after a change of leader.
+    /// The number of seconds over which agents spread their reregistration after a leader change.
     pub(super) fn spread_seconds(&self) -> f64 {
         #[expect(clippy::cast_precision_loss, reason = "agents stay far below 2^53")]
         let n_agents = self.n_agents as f64;
@@ -186,7 +186,7 @@ impl View {
     }
 }
 
-/// What the loop is made of.
+/// The inputs for creating the replica loop.
 #[derive(Debug)]
 pub(super) struct Parts {
     pub(super) clock: Clock,
@@ -198,53 +198,53 @@ pub(super) struct Parts {
     pub(super) beside_others: bool,
 }
 
-/// How others talk to the loop.
+/// The channels through which other tasks use the replica loop.
 #[derive(Debug, Clone)]
 pub(super) struct Handle {
     pub(super) inbox: mpsc::Sender<ToReplica>,
     pub(super) view: watch::Receiver<View>,
-    /// Who may do what.
+    /// The access table.
     pub(super) table: watch::Receiver<Arc<Published>>,
     pub(super) lease: Lease,
 }
 
-/// The loop.
+/// The state of the replica loop.
 #[derive(Debug)]
 pub(super) struct ReplicaLoop {
     clock: Clock,
     replica: Replica,
     credentials: Credentials,
-    /// From the folder: others that the log may not tell yet.
+    /// Peers from the data directory, which the log may not list yet.
     seeds: BTreeMap<u64, String>,
-    /// Where the log says that the others are.
+    /// The peers' addresses according to the log.
     known: BTreeMap<u64, String>,
-    /// What they said themselves since: the log may not be able to go on before one that moved is
-    /// reached.
+    /// Addresses that peers have advertised since. The log may be unable to advance until a peer
+    /// that moved is reached.
     heard: BTreeMap<u64, String>,
     inbox: mpsc::Receiver<ToReplica>,
     sender: mpsc::Sender<ToReplica>,
     news: mpsc::UnboundedSender<News>,
     view: watch::Sender<View>,
     table: watch::Sender<Arc<Published>>,
-    /// The core's loop was told to lead. Nobody hears that this master leads before: their first
-    /// call would find no core.
+    /// The core's loop has been instructed to lead. Leadership is not published before that,
+    /// because the first call would find no core.
     leads: bool,
     lease: Lease,
     writer: Option<Writer>,
     peers: Peers,
     goals: Vec<Goal>,
-    /// This master was removed and ends then.
+    /// The time at which this master exits, if it was removed.
     farewell: Option<Timestamp>,
-    /// Nobody hears before that this master leads.
+    /// This master's leadership is not published before this time.
     quiet_until: Option<Timestamp>,
-    /// The clusters that claimed this master in vain.
+    /// The clusters whose claims on this master were ignored.
     claimed_by: Vec<String>,
-    /// The leader was asked to note our new address.
+    /// The leader that was asked to record this master's new address.
     announced_to: Option<String>,
     failed: Option<RunError>,
 }
 
-/// Makes the loop and performs its first effects.
+/// Creates the loop and performs its initial effects.
 pub(super) fn prepare(
     parts: Parts,
 ) -> Result<(ReplicaLoop, Handle, mpsc::UnboundedReceiver<News>), RegistryError> {
@@ -257,7 +257,7 @@ pub(super) fn prepare(
         beside_others,
     } = parts;
     let (sender, inbox) = mpsc::channel(QUEUE_MAX);
-    // Unbounded, but never longer than the core's loop has proposals under way.
+    // Unbounded, but never longer than the number of proposals that the core's loop has in flight.
     let (news, hears) = mpsc::unbounded_channel();
     let (view, watcher) = watch::channel(View::default());
     let (table, table_watcher) = watch::channel(Arc::default());
@@ -316,7 +316,7 @@ pub(super) fn prepare(
 }
 
 impl ReplicaLoop {
-    /// Runs until told to stop, or until the master cannot go on.
+    /// Runs until it is stopped, or until the master cannot continue.
     pub(super) async fn run(mut self) -> Result<(), RunError> {
         let mut batch = Vec::with_capacity(BATCH);
         loop {
@@ -357,7 +357,7 @@ impl ReplicaLoop {
         }
     }
 
-    /// Shows who may do what, when that has changed. Every master has it, whoever leads.
+    /// Publishes the access table if it has changed. Every master does so, not only the leader.
     fn publish_table(&self) {
         let store = &self.replica.registry().store;
         let entry = store.get(NAMESPACE).and_then(|space| space.get(KEY));
@@ -376,25 +376,25 @@ impl ReplicaLoop {
                     fingerprints,
                 }));
             }
-            // What was there holds on: nobody gets a right by it.
+            // The previous table stays in force, so the error grants no permissions.
             Err(error) => warn!(%error, "cannot read the permission table"),
         }
     }
 
-    /// Whether no other master is needed to decide anything.
+    /// Whether this master is the only voter.
     fn is_alone(&self) -> bool {
         let standing = self.replica.member().standing();
         let mut voters = standing.peers.iter().filter(|peer| peer.voter);
         voters.next().is_some_and(|v| v.id == self.credentials.id) && voters.next().is_none()
     }
 
-    /// Whether no agent has come to this master's cluster and no other master: it holds nothing that
-    /// anybody would miss.
+    /// Whether no agent and no other master has joined this master's cluster, so that it holds
+    /// nothing of value.
     fn is_young(&self) -> bool {
         self.is_alone() && self.replica.registry().agents.is_empty()
     }
 
-    /// The next start must not go on with what was begun by mistake.
+    /// Removes a log that was bootstrapped by mistake, so that the next start does not use it.
     async fn unbegin(&mut self) {
         let Some(writer) = self.writer.take() else {
             return;
@@ -405,8 +405,10 @@ impl ReplicaLoop {
         }
     }
 
-    /// Another cluster works and counts this master as a member: its folder was lost, and it began
-    /// anew. Once agents have come here, people have to say which cluster is the right one.
+    /// Handles another running cluster that counts this master as a member: the master lost its
+    /// data directory and bootstrapped a new cluster.
+    ///
+    /// Once agents have registered here, an operator must decide which cluster is the right one.
     fn on_claimed(&mut self, claim: Claim) {
         let ours = self.credentials.cluster_id.clone();
         if self.is_young() {
@@ -431,10 +433,10 @@ impl ReplicaLoop {
 
     async fn stop(mut self, done: oneshot::Sender<()>) {
         if let Some(writer) = self.writer.take() {
-            // A panic there would have been told by then.
+            // A panic in the writer would already have been reported.
             let _ = tokio::task::spawn_blocking(|| writer.finish()).await;
         }
-        // Nobody waits any more: fine.
+        // The receiver may have stopped waiting.
         let _ = done.send(());
     }
 
@@ -479,7 +481,7 @@ impl ReplicaLoop {
             } => self.on_join(id, address, answer),
             ToReplica::Change(change, answer) => self.on_change(change, answer),
             ToReplica::Inspect(answer) => {
-                // Whoever asked may have gone away.
+                // The requester may have disconnected.
                 let _ = answer.send(self.overview());
             }
             ToReplica::Backup(answer) => self.on_backup(answer),
@@ -545,7 +547,7 @@ impl ReplicaLoop {
     }
 
     fn tell(&self, news: News) {
-        // The core's loop is gone only when the master stops.
+        // The core's loop ends only when the master stops.
         let _ = self.news.send(news);
     }
 
@@ -553,18 +555,18 @@ impl ReplicaLoop {
         self.failed = Some(RunError::Member(error));
     }
 
-    /// A snapshot is made beside the loop.
+    /// Encodes a snapshot outside the loop.
     fn encode(&self, registry: Registry, time: Timestamp) {
         let sender = self.sender.clone();
         tokio::task::spawn_blocking(move || {
             let state = entry::encode_registry(registry, time);
             let made = ToReplica::Raft(RaftInput::SnapshotMade(state));
-            // The replica is gone only when the master stops.
+            // The replica loop ends only when the master stops.
             let _ = sender.blocking_send(made);
         });
     }
 
-    /// Who leads, and who is there: for everybody who must know.
+    /// Publishes the current leader and membership.
     fn on_changed(&mut self) {
         let standing = self.replica.member().standing();
         let members = self.replica.member().members();
@@ -578,7 +580,7 @@ impl ReplicaLoop {
         if members.members.is_empty() {
             others.clone_from(&self.seeds);
         }
-        // The log has moved them since.
+        // Drops advertised addresses that the log has changed since.
         self.heard
             .retain(|id, _| self.known.get(id) == others.get(id));
         self.known.clone_from(&others);

@@ -1,12 +1,12 @@
-//! Raft's messages to the other masters: one task and one stream for each.
+//! Sends Raft messages to the other masters, with one task and one stream for each.
 //!
-//! A message may get lost, and is then said again by Raft: a peer that cannot be reached costs its
-//! queue and no more. Snapshots take a stream of their own, so that heartbeats overtake them.
+//! A message may be lost, and Raft then sends it again, so an unreachable peer costs only its
+//! queue. Snapshots use a separate stream, so that heartbeats overtake them.
 //!
-//! An answer takes the stream of the master that asked, back to Raft's own thread there. What
-//! another master sends by itself comes in by the port that everybody uses, among the connections
-//! of thousands of agents, and may wait: so a master that they come to, because it leads or is
-//! about to, waits for none of them when it asks for votes or for a majority.
+//! A response uses the stream of the requesting master, which leads directly to the Raft thread
+//! there. Messages that another master initiates arrive at the shared port, among the connections
+//! of thousands of agents, and may be delayed. A master that agents connect to, because it is or is
+//! about to be the leader, therefore never waits behind them when it requests votes or a majority.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,14 +31,14 @@ use tracing::{debug, info};
 use super::ToReplica;
 use super::frames::{Pieces, cut};
 
-/// Beyond it messages are dropped, as a network would.
+/// Messages beyond this limit are dropped, as a network would drop them.
 const QUEUE_MAX: usize = 1024;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum is below the election timeout, so that a restarted master receives a message from
 /// the leader before it starts an election.
 const RETRY: ExponentialBackoff =
     ExponentialBackoff::new(Duration::from_millis(50), Duration::from_millis(500));
-/// A peer whose machine is gone is noticed although nothing ends the connection.
+/// Detects a peer whose machine has failed without closing the connection.
 const KEEPALIVE: Duration = Duration::from_secs(5);
 
 /// Why a connection to another master failed.
@@ -53,26 +53,26 @@ pub(in super::super) enum MasterConnectError {
     Unreachable { address: String, cause: String },
 }
 
-/// What a master says of itself with every stream.
+/// The identity that a master sends with every stream.
 #[derive(Debug, Clone)]
 pub(in super::super) struct Credentials {
     pub(in super::super) cluster_id: String,
     pub(in super::super) secret: Option<String>,
     pub(in super::super) id: u64,
-    /// Where others reach it, `host:port`.
+    /// The `host:port` at which other masters reach it.
     pub(in super::super) address: String,
     /// Clusters whose registry this one took over.
     pub(in super::super) succeeds: Vec<String>,
-    /// How it speaks with others.
+    /// How it connects to other masters.
     pub(in super::super) line: Line,
 }
 
-/// How masters speak with each other: over TLS once they have certificates.
+/// The transport between masters: TLS once they have certificates.
 #[derive(Debug, Clone, Default)]
 pub(in super::super) struct Line {
     pub(in super::super) certificates: Certificates,
-    /// A master that has no certificate yet may be spoken to in the clear: until the cluster takes
-    /// nothing more in the clear it has to hear of its authority somehow.
+    /// Allows plaintext connections to a master that has no certificate yet. Until the cluster
+    /// rejects plaintext, that master needs a way to learn of the CA.
     pub(in super::super) speaks_clear: Arc<AtomicBool>,
 }
 
@@ -81,14 +81,14 @@ pub(in super::super) const SECRET: &str = "allot-secret";
 pub(in super::super) const FROM: &str = "allot-from";
 pub(in super::super) const TO: &str = "allot-to";
 pub(in super::super) const ADDRESS: &str = "allot-address";
-/// The stream takes answers back.
+/// The header that marks a stream as able to carry responses.
 pub(in super::super) const ANSWERS: &str = "allot-answers";
 
-/// The way back of another master's stream; it closes with the stream.
+/// The response direction of another master's stream. It closes with the stream.
 pub(in super::super) type Answers = mpsc::WeakSender<Result<allot::RaftFrame, Status>>;
 
 impl Credentials {
-    /// Marks a request as coming from this master; `to`: the member it is for.
+    /// Marks a request as coming from this master. `to` is the member that it is addressed to.
     pub(in super::super) fn sign<T>(&self, request: &mut Request<T>, to: Option<u64>) {
         let mut put = |name: &'static str, value: &str| {
             // Checked when they were made: hexadecimal digits and printable ASCII.
@@ -171,12 +171,12 @@ impl Peers {
         }
     }
 
-    /// The latest stream of that master which takes answers.
+    /// Records that master's latest stream that can carry responses.
     pub(super) fn answer_by(&mut self, from: u64, answers: Answers) {
         self.answers.insert(from, answers);
     }
 
-    /// These are the others now.
+    /// Replaces the set of peers.
     pub(super) fn set(&mut self, others: &BTreeMap<u64, String>) {
         self.peers
             .retain(|id, peer| others.get(id) == Some(&peer.address));
@@ -221,18 +221,18 @@ impl Peers {
             tokio::spawn(task.send_snapshot(message));
             return;
         }
-        // A full queue loses it, as a network would.
+        // A full queue drops the message, as a network would.
         let _ = peer.queue.try_send(message);
     }
 
-    /// Whether there is a way back.
+    /// Sends a response on the requester's stream. Returns whether that stream is open.
     fn answer(&self, message: &allot::RaftMessage) -> bool {
         let answers = self.answers.get(&message.to);
         let Some(answers) = answers.and_then(mpsc::WeakSender::upgrade) else {
             return false;
         };
         for frame in cut(message) {
-            // A full queue loses it, here too.
+            // Here too, a full queue drops the message.
             let sent = answers.try_send(Ok(frame));
             if matches!(sent, Err(TrySendError::Closed(_))) {
                 return false;
@@ -270,17 +270,18 @@ impl PeerTask {
             self.tell(Input::Unreachable(self.id)).await;
             tokio::time::sleep(pause).await;
             pause = RETRY.after(pause);
-            // What waited is old news.
+            // The queued messages are stale.
             while messages.try_recv().is_ok() {}
         }
     }
 
     async fn tell(&self, input: Input) {
-        // The replica is gone only when the master stops.
+        // The replica loop ends only when the master stops.
         let _ = self.replica.send(ToReplica::Raft(input)).await;
     }
 
-    /// Sends, and hears the answers, until it breaks; whether anything was sent, and why it broke.
+    /// Sends messages and receives responses until the stream breaks. The error holds whether
+    /// anything was sent, and the reason.
     async fn stream(
         &self,
         first: allot::RaftMessage,
@@ -302,13 +303,13 @@ impl PeerTask {
         }
     }
 
-    /// Takes in answers until the stream ends; why it did.
+    /// Receives responses until the stream ends, and returns the reason.
     async fn hear_answers(
         &self,
         mut client: MastersClient<Channel>,
         request: Request<ReceiverStream<allot::RaftFrame>>,
     ) -> String {
-        // An earlier version says nothing before the end.
+        // An earlier version sends nothing before the stream ends.
         let mut answers = match client.deliver(request).await {
             Ok(response) => response.into_inner(),
             Err(status) => return self.ended(&status).await,
@@ -331,10 +332,10 @@ impl PeerTask {
         }
     }
 
-    /// Why the other side ended the stream.
+    /// The reason why the peer ended the stream.
     async fn ended(&self, status: &Status) -> String {
         if status.code() == Code::NotFound {
-            // It knows that we were removed.
+            // The peer knows that this master was removed.
             let _ = self.replica.send(ToReplica::Expelled).await;
         }
         status.message().to_owned()
@@ -364,7 +365,8 @@ impl PeerTask {
     }
 }
 
-/// Sends what comes as long as it comes. Why the other side ends the stream is heard elsewhere.
+/// Forwards messages until the queue closes. The response side reports why the peer ends the
+/// stream.
 async fn pass_on(
     first: allot::RaftMessage,
     messages: &mut mpsc::Receiver<allot::RaftMessage>,
@@ -379,7 +381,8 @@ async fn pass_on(
             }
         }
         next = messages.recv().await;
-        // The first one may have gone nowhere; whoever takes a second is there.
+        // The first message may have been lost. Getting to a second one shows that the peer is
+        // reachable.
         *worked |= next.is_some();
     }
 }

@@ -1,4 +1,4 @@
-//! What operators and other masters ask of the replica: to join, to change the members, to look.
+//! Requests to the replica from operators and other masters: join, change the membership, inspect.
 
 use std::collections::BTreeMap;
 
@@ -10,26 +10,26 @@ use tracing::{info, warn};
 use super::{ReplicaLoop, connect};
 use crate::replica::entry;
 
-/// What a master that joined must know.
+/// The response to a master that joined.
 #[derive(Debug, Clone)]
 pub(in super::super) struct Joined {
-    /// Its number.
+    /// Its member id.
     pub(in super::super) id: u64,
-    /// Everybody.
+    /// All members.
     pub(in super::super) members: Members,
-    /// The number it gave was removed.
+    /// The id that it presented belongs to a removed member.
     pub(in super::super) removed: bool,
 }
 
-/// How the member is doing.
+/// The status of this Raft member.
 #[derive(Debug, Clone)]
 pub(in super::super) struct Overview {
     pub(in super::super) standing: Standing,
-    /// Where every member is reached, with this master's own address.
+    /// The address of every member, including this master's own.
     pub(in super::super) addresses: BTreeMap<u64, String>,
 }
 
-/// Somebody waits until the members are as asked.
+/// A request that waits for a membership change to take effect.
 #[derive(Debug)]
 pub(super) enum Goal {
     Join {
@@ -51,7 +51,7 @@ impl ReplicaLoop {
         }
     }
 
-    /// A master is, or wants to be, number `id` at `address`.
+    /// Handles a master that is, or wants to be, member `id` at `address`.
     pub(super) fn on_join(
         &mut self,
         id: u64,
@@ -65,7 +65,7 @@ impl ReplicaLoop {
             removed,
         };
         if !self.replica.is_leading() {
-            // Whoever asked may have gone away, here and below.
+            // Here and below, the requester may have disconnected.
             let _ = answer.send(Err(ChangeError::NotLeader));
             return;
         }
@@ -80,12 +80,12 @@ impl ReplicaLoop {
             }
             Some(_) => Change::Move { id, address },
             None => match members.at(&address) {
-                // An operator added the address, and nobody has been there yet.
+                // An operator added the address, and no master has connected from it yet.
                 Some(waiting) if self.never_spoke(waiting) => {
                     let _ = answer.send(Ok(joined(waiting, false)));
                     return;
                 }
-                // Its disk was exchanged: the member that it was can never vote again.
+                // Its disk was replaced, so its former member must never vote again.
                 Some(old) => {
                     info!(%address, "a master rejoined with an empty data directory");
                     return self.replace(old, answer);
@@ -110,7 +110,8 @@ impl ReplicaLoop {
         }
     }
 
-    /// Removes what a master was before it lost its disk; it asks again and is added.
+    /// Removes the former member of a master that lost its disk. The master retries and is then
+    /// added.
     fn replace(&mut self, old: u64, answer: oneshot::Sender<Result<Joined, ChangeError>>) {
         let error = match self.replica.change(self.clock.now(), &Change::Remove(old)) {
             Ok(effects) => {
@@ -119,7 +120,7 @@ impl ReplicaLoop {
             }
             Err(error) => error,
         };
-        // Whoever asked may have gone away.
+        // The requester may have disconnected.
         let _ = answer.send(Err(error));
     }
 
@@ -140,14 +141,14 @@ impl ReplicaLoop {
                 self.perform(effects);
             }
             Err(error) => {
-                // Whoever asked may have gone away.
+                // The requester may have disconnected.
                 let _ = answer.send(Err(error));
             }
         }
     }
 
-    /// Answers whoever has what they waited for; all of them when this master does not lead any
-    /// more.
+    /// Responds to the requests whose change has taken effect, or to all of them if this master is
+    /// no longer the leader.
     pub(super) fn settle_goals(&mut self) {
         let leading = self.replica.is_leading();
         let members = self.replica.member().members();
@@ -157,7 +158,7 @@ impl ReplicaLoop {
         for goal in std::mem::take(&mut self.goals) {
             match goal {
                 Goal::Join { id, answer } if members.members.contains_key(&id) => {
-                    // Whoever asked may have gone away, here and below.
+                    // Here and below, the requester may have disconnected.
                     let _ = answer.send(Ok(Joined {
                         id,
                         members: members.clone(),
@@ -186,7 +187,8 @@ impl ReplicaLoop {
         self.goals = open;
     }
 
-    /// This master serves at another address than the others know: tell the leader, or be it.
+    /// If this master's address differs from the one in the log, reports the new address to the
+    /// leader, or changes it directly as the leader.
     pub(super) fn announce_address(&mut self, leader: Option<String>) {
         let me = self.credentials.id;
         let members = &self.replica.member().members().members;
@@ -195,14 +197,15 @@ impl ReplicaLoop {
             self.announced_to = None;
             return;
         }
-        // The leader at our old or new address is this master itself, whose leadership is about to
-        // begin.
+        // A leader at this master's old or new address is this master itself, whose leadership is
+        // about to begin.
         let ours = &self.credentials.address;
         let leader = leader.filter(|leader| Some(leader) != noted && leader != ours);
         if self.replica.is_leading() {
             let (id, address) = (me, self.credentials.address.clone());
             let change = Change::Move { id, address };
-            // Refused while another change is under way; its end brings us here again.
+            // Rejected while another change is in progress. This function runs again when that
+            // change ends.
             if self.announced_to.as_ref() != Some(&self.credentials.address)
                 && let Ok(effects) = self.replica.change(self.clock.now(), &change)
             {
@@ -234,7 +237,7 @@ impl ReplicaLoop {
         }
     }
 
-    /// The bytes are made beside the loop, of the registry as it is now.
+    /// Encodes a backup of the current registry outside the loop.
     pub(super) fn on_backup(&self, answer: oneshot::Sender<Vec<u8>>) {
         let (registry, time) = self.replica.for_backup(self.clock.now());
         let frame = self.replica.member().backup_frame();
@@ -242,7 +245,7 @@ impl ReplicaLoop {
         clusters.extend_from_slice(&self.credentials.succeeds);
         tokio::task::spawn_blocking(move || {
             let state = entry::encode_registry(registry, time);
-            // Whoever asked may have gone away.
+            // The requester may have disconnected.
             let _ = answer.send(frame.seal(state, clusters));
         });
     }

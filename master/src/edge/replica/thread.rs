@@ -1,11 +1,12 @@
-//! Raft's own thread.
+//! The dedicated Raft thread.
 
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 
-/// A runtime of one thread for Raft alone: were its votes and heartbeats to take turns with the
-/// connections of ten thousand agents that lost their leader, they would come too late, and
-/// another master would lead. What runs in it ends with it.
+/// A single-threaded runtime reserved for Raft. Its tasks end when it is dropped.
+///
+/// If votes and heartbeats competed with the connections of ten thousand agents that lost their
+/// leader, they would be late, and another master would be elected.
 #[derive(Debug)]
 pub(in super::super) struct RaftThread(Option<Runtime>);
 
@@ -16,7 +17,7 @@ impl RaftThread {
         builder.build().map(|runtime| Self(Some(runtime)))
     }
 
-    /// Tasks that `f` starts run in this thread.
+    /// Runs `f` so that the tasks it spawns run on this thread.
     pub(in super::super) fn within<T>(&self, f: impl FnOnce() -> T) -> T {
         let _entered = self.0.as_ref().map(Runtime::enter);
         f()
@@ -32,7 +33,8 @@ impl RaftThread {
 
 impl Drop for RaftThread {
     fn drop(&mut self) {
-        // Dropped as it is, a runtime waits for its thread, which no task of another one may.
+        // A plain drop waits for the runtime's thread, which is not allowed in a task of another
+        // runtime.
         if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();
         }

@@ -1,4 +1,4 @@
-//! The thread that writes the log: whatever waits becomes one sync.
+//! The thread that writes the log. All queued writes share one sync.
 
 use std::sync::mpsc;
 use std::thread::JoinHandle;
@@ -9,10 +9,11 @@ use allotment_raft::{Input, Write};
 use super::super::folder::Folder;
 use super::ToReplica;
 
-/// How many writes share one sync at most; more only make the first ones wait.
+/// The maximum number of writes that share one sync. More would only delay the first ones.
 const GROUP_MAX: usize = 1024;
 
-/// The thread's handle. It ends when this is dropped, after what was handed to it.
+/// A handle to the writer thread. When it is dropped, the thread finishes the queued writes and
+/// exits.
 #[derive(Debug)]
 pub(super) struct Writer {
     queue: mpsc::Sender<Write>,
@@ -20,13 +21,13 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// The folder stays locked until the thread has ended.
+    /// The directory stays locked until the thread has exited.
     pub(super) fn start(
         folder: Folder,
         store: Store,
         replica: tokio::sync::mpsc::Sender<ToReplica>,
     ) -> std::io::Result<Self> {
-        // Unbounded: Raft has a limited number of entries under way.
+        // Unbounded, because Raft limits the number of entries in flight.
         let (queue, writes) = mpsc::channel();
         let thread = std::thread::Builder::new()
             .name("registry-log".to_owned())
@@ -38,14 +39,14 @@ impl Writer {
     }
 
     pub(super) fn write(&self, write: Write) {
-        // The thread is gone only after it has said why.
+        // The thread exits only after it has reported the reason.
         let _ = self.queue.send(write);
     }
 
-    /// Waits until everything is written, and gives the folder back. Blocks.
+    /// Blocks until everything is written, and returns the directory.
     pub(super) fn finish(self) -> Option<Folder> {
         drop(self.queue);
-        // A panic in the thread was told by the silence that followed.
+        // A panic in the thread has already shown up as writes that were never confirmed.
         self.thread.join().ok()
     }
 }
@@ -63,7 +64,7 @@ fn write_all(
         let number = group.last().map_or(0, |write| write.number);
         let said = match store.write(&group) {
             Ok(()) => ToReplica::Raft(Input::Persisted(number)),
-            // Never tried again: a sync that failed once may have lost what came before.
+            // Never retried: a failed sync may have lost earlier writes.
             Err(error) => ToReplica::DiskFailed(error),
         };
         let failed = matches!(said, ToReplica::DiskFailed(_));

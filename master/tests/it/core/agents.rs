@@ -1,4 +1,4 @@
-//! Agents arrive, fall silent, come back, and leave.
+//! Agents register, become silent, reregister and leave.
 
 use std::time::Duration;
 
@@ -156,7 +156,7 @@ fn a_registration_that_comes_after_a_later_one_changes_nothing() {
     agent.register.tasks = vec![record(&fw, &t, TaskState::TaskRunning)];
     let newest = c.registers(at(&agent, attempt(7, 3))).unwrap();
     c.closed(agent.conn);
-    // It knows nothing of the task that was launched since.
+    // The old registration does not list the task that was launched since.
     agent.register.tasks.clear();
     let why = c.registers(at(&agent, attempt(7, 2))).unwrap_err();
     assert!(
@@ -168,7 +168,7 @@ fn a_registration_that_comes_after_a_later_one_changes_nothing() {
     // Also when the newer stream has broken meanwhile.
     c.loses_session(&newest);
     c.registers(at(&agent, attempt(7, 2))).unwrap_err();
-    // Another process has the folder now, and the first one has ended.
+    // Another process now uses the directory, and the first one has exited.
     agent.register.tasks = vec![record(&fw, &t, TaskState::TaskRunning)];
     let restarted = c.registers(at(&agent, attempt(8, 1))).unwrap();
     agent.register.tasks.clear();
@@ -219,7 +219,7 @@ fn an_id_reused_while_its_agent_was_away_runs_once() {
     let (first, t) = running(&mut c, &fw, "t");
     c.loses_session(&first);
     c.pass(75 * SECOND, &[]);
-    // Not partition aware: for this framework the task is lost, and the id is free.
+    // The framework is not partition-aware, so for it the task is lost and the id is free.
     assert_eq!(c.update(&fw).1, TaskState::TaskLost);
     c.lost_agent(&fw);
     let second = c.agent("b", "cpus:4; mem:1024");
@@ -232,7 +232,7 @@ fn an_id_reused_while_its_agent_was_away_runs_once() {
         &[&fw],
     );
     assert_eq!(c.killed(&first), "t");
-    // The old run's end is the master's business; the framework's task runs on.
+    // The master handles the end of the old run itself. The framework's task keeps running.
     c.reports(&first, &fw, "t", TaskState::TaskKilled);
     c.acknowledged(&first);
     c.goes(&second, &fw, "t", TaskState::TaskRunning);
@@ -284,7 +284,7 @@ fn the_end_of_a_task_that_nobody_acknowledged_is_told_again_when_its_agent_is_lo
     c.launched(&agent);
     let ended = c.reports(&agent, &fw, "t", TaskState::TaskFinished);
     assert_eq!(c.status(&fw), ended);
-    // It got lost, and the machine that would have repeated it is installed anew.
+    // The update was lost, and the machine that would have retried it is reinstalled.
     c.loses_session(&agent);
     c.pass(75 * SECOND, &[]);
     assert_eq!(c.status(&fw), ended);
@@ -332,7 +332,7 @@ fn an_end_whose_details_the_agent_lost_is_told_all_the_same() {
     c.offers(&fw);
 }
 
-/// The task runs for its framework, and has ended for its agent.
+/// Sets up a task that its framework sees as running, but that has ended on its agent.
 fn ended_untold(c: &mut Cluster, fw: &Fw) -> (Ag, mesos::TaskInfo) {
     let (agent, t) = running(c, fw, "t");
     let (told, latest) = (TaskState::TaskRunning, TaskState::TaskFinished);
@@ -356,7 +356,7 @@ fn a_task_whose_end_was_not_told_is_unreachable_with_its_agent_and_ends_when_tha
         updates.map(|update| update.status.state()).collect()
     };
     assert_eq!(states(&heard), [TaskState::TaskUnreachable]);
-    // Whoever asks hears the same, and nothing that was so once.
+    // Reconciliation reports the same state, not an earlier one.
     c.reconciles(&fw, &[("t", Some(&agent.id))]);
     assert_eq!(c.update(&fw).1, TaskState::TaskUnreachable);
     let finished = record(&fw, &t, TaskState::TaskFinished);
@@ -398,12 +398,13 @@ fn the_first_word_to_an_agent_is_that_it_is_registered() {
     let (agent, _) = running(&mut c, &fw, "t");
     c.loses_session(&agent);
     c.disconnects(&fw);
-    // The removed framework's task is over, which must not be said on a session that only begins.
+    // The removed framework's task has ended, which must not be reported before the session is
+    // established.
     let back = c.returns(&agent, Vec::new(), &[]);
     assert_eq!(c.cpus(&back), [4.0, 0.0, 0.0]);
 }
 
-/// Found by the simulator: the framework heard TASK_UNREACHABLE from an earlier master.
+/// Found by the simulator: the framework received `TASK_UNREACHABLE` from an earlier master.
 #[test]
 fn a_task_that_was_unreachable_before_a_restart_is_spoken_of_when_it_is_back() {
     let mut c = Cluster::new();

@@ -1,7 +1,7 @@
-//! A small language of sentences about a cluster, spoken over the pure core.
+//! A test harness that drives the pure core as a cluster.
 //!
-//! Every step checks the invariants. Whatever the master says to a framework or an agent must be
-//! heard by the test: what is left unheard at the end fails it.
+//! Every step checks the invariants. The test must consume every message that the master sends to a
+//! framework or an agent: any left over at the end fails it.
 
 mod agents;
 mod frameworks;
@@ -35,10 +35,10 @@ pub(crate) struct Cluster {
     pub(crate) core: Core,
     pub(crate) now: Timestamp,
     pub(crate) registry: Registry,
-    /// Whether the invariants are checked after every step; a test of a large cluster may check
-    /// them itself now and then.
+    /// Whether the invariants are checked after every step. A test of a large cluster may instead
+    /// check them occasionally.
     pub(crate) checked: bool,
-    /// Whether agents answer the ping that comes with tasks after a silence.
+    /// Whether agents respond to the ping that accompanies a launch after a silence.
     pub(crate) answering: bool,
     run: u32,
     next: u64,
@@ -46,12 +46,12 @@ pub(crate) struct Cluster {
     agent_inbox: BTreeMap<ConnId, VecDeque<Message>>,
     closed: BTreeMap<ConnId, String>,
     pub(crate) events: Vec<allot::ClusterEvent>,
-    /// What watchers of the store would hear.
+    /// The changes that watchers of the store would receive.
     pub(crate) store_news: Vec<StoreRecord>,
     replies: BTreeMap<RequestId, Result<Reply, Refusal>>,
 }
 
-/// A framework's instance: its info, and the connection it has now.
+/// A framework instance, with its info and its current connection.
 #[derive(Clone, Debug)]
 pub(crate) struct Fw {
     pub(crate) conn: ConnId,
@@ -59,7 +59,7 @@ pub(crate) struct Fw {
     pub(crate) info: mesos::FrameworkInfo,
 }
 
-/// An agent, and the connection it has now.
+/// An agent and its current connection.
 #[derive(Clone, Debug)]
 pub(crate) struct Ag {
     pub(crate) conn: ConnId,
@@ -174,7 +174,7 @@ impl Cluster {
         Self::with_module(Settings::default())
     }
 
-    /// A master that lets roles have back what they are guaranteed.
+    /// A master that preempts tasks to meet quota guarantees.
     pub(crate) fn that_preempts(after: Duration) -> Self {
         let mut cluster = Self::new();
         let module = Settings::default();
@@ -200,7 +200,7 @@ impl Cluster {
         cluster
     }
 
-    /// A master whose allocation module is set like this.
+    /// A master with these allocation module settings.
     pub(crate) fn with_module(module: Settings) -> Self {
         let now = Timestamp::from_secs(1_000_000);
         Self {
@@ -230,7 +230,7 @@ impl Cluster {
         }
     }
 
-    /// The master dies and another one starts on its registry; all connections are gone.
+    /// Replaces the master with a new one on the same registry. All connections are closed.
     pub(crate) fn master_restarts(&mut self) {
         self.run += 1;
         let registry = self.registry.clone();
@@ -291,14 +291,14 @@ impl Cluster {
         }
     }
 
-    /// Runs what is due now: the master's next turn, once the coalescing time is over.
+    /// Runs the master's next turn, after the coalescing delay.
     pub(crate) fn turn(&mut self) {
         self.now = self.now + Duration::from_millis(1);
         self.step(Input::Tick);
     }
 
-    /// Lets time pass, with every deadline on the way; agents answer pings, and heartbeats and
-    /// pings are not for the test to hear.
+    /// Advances time, and runs every deadline on the way. The `alive` agents respond to pings.
+    /// Heartbeats and pings are discarded.
     pub(crate) fn pass(&mut self, time: Duration, alive: &[&Ag]) {
         let end = self.now + time;
         while let Some(at) = self.core.next_deadline().filter(|at| *at <= end) {
@@ -342,13 +342,13 @@ impl Cluster {
 
     // ---- frameworks ----
 
-    // ---- what frameworks hear ----
+    // ---- events that frameworks receive ----
 
     // ---- agents ----
 
-    // ---- what agents hear ----
+    // ---- messages that agents receive ----
 
-    // ---- for histories that nobody wrote down ----
+    // ---- for generated histories ----
 
     pub(crate) fn was_closed(&mut self, conn: ConnId) -> bool {
         self.closed.remove(&conn).is_some()
@@ -389,7 +389,7 @@ impl Cluster {
         }
     }
 
-    /// Cores of an agent: total, allocated, offered.
+    /// The total, allocated and offered CPUs of an agent.
     pub(crate) fn cpus(&mut self, ag: &Ag) -> [f64; 3] {
         let Ok(Reply::Agents(agents)) = self.ask(Request::ListAgents) else {
             panic!("no agents");
@@ -401,9 +401,9 @@ impl Cluster {
         })
     }
 
-    // ---- the end ----
+    // ---- final checks ----
 
-    /// Nobody has heard anything that the test did not speak of.
+    /// Asserts that the test has consumed every message.
     pub(crate) fn nothing_else(&self) {
         for (conn, inbox) in &self.framework_inbox {
             assert!(

@@ -1,4 +1,5 @@
-//! Demand statements on the wire. The shipped frameworks meet the planner in the simulator.
+//! Demand statements on the wire. The shipped frameworks are tested against the planner in the
+//! simulator.
 
 use allotment_master::core::{Reply, Request};
 use allotment_proto::mesos::{self, TaskState};

@@ -1,4 +1,5 @@
-//! Executors that tasks share: begun with the first, held until they end, messages, groups.
+//! Executors that tasks share: they start with the first task and hold resources until they exit.
+//! Also messages and task groups.
 
 use allotment_master::core::{Reply, Request};
 use allotment_proto::allot::agent_message::Message as Says;
@@ -125,7 +126,8 @@ fn an_executor_holds_its_own_from_its_first_task_to_its_end() {
     assert_eq!(c.cpus(&agent), [4.0, 1.5, 0.0]);
     c.goes(&agent, &fw, "t", TaskState::TaskFinished);
     assert_eq!(c.cpus(&agent), [4.0, 0.5, 0.0]);
-    // A second task takes nothing more for it, and its agent hears that it should be there.
+    // A second task allocates nothing more for the executor, and the agent is informed that it
+    // should already exist.
     c.pass(6 * SECOND, &[&agent]);
     let offer = c.only_offer_to(&fw);
     c.accepts(&fw, &offer, vec![hosted("u", &offer, &custom("e"))]);
@@ -138,7 +140,7 @@ fn an_executor_holds_its_own_from_its_first_task_to_its_end() {
     assert_eq!(failure.executor_id, Some(id("e")));
     assert_eq!(failure.status, Some(256));
     assert_eq!(failure.agent_id.unwrap().value, agent.id);
-    // Said twice, it frees nothing twice.
+    // A duplicate report frees nothing twice.
     c.ends(&agent, &fw, "e", 256);
     c.hears_nothing(&fw);
 }
@@ -397,7 +399,7 @@ fn messages_and_shutdown_go_to_the_executors_agent() {
     };
     c.says(&agent, Says::ExecutorMessage(said));
     assert_eq!(c.hears(&fw).message.unwrap().data, vec![3]);
-    // What cannot be delivered is refused.
+    // An undeliverable message is rejected.
     if let Some(said) = &mut message.message {
         said.executor_id = id("nobody");
     }

@@ -1,4 +1,4 @@
-//! Frameworks arrive, come back, and leave.
+//! Frameworks subscribe, resubscribe and leave.
 
 use allotment_master::core::Request;
 use allotment_proto::allot;
@@ -28,7 +28,7 @@ fn a_new_instance_takes_over_and_the_old_one_hears_why() {
     assert_eq!(new.id, old.id);
     assert_eq!(c.error(&old), "Framework failed over");
     assert_eq!(c.closed(old.conn), "Framework failed over");
-    // The old stream's end is no news, and its late calls reach nobody.
+    // The end of the old stream has no effect, and its late calls are ignored.
     c.suppresses(&old);
     c.disconnects(&old);
     assert_eq!(
@@ -44,7 +44,7 @@ fn a_subscribe_that_comes_after_a_later_one_of_its_process_is_closed_and_harms_n
     let mut fw = c.attempts(&info("web"), (7, 1));
     c.subscribed(&mut fw);
     c.disconnects(&fw);
-    // Number 2 is still under way when number 3 arrives.
+    // Attempt 2 is still in flight when attempt 3 arrives.
     let mut third = c.attempts(&fw.info, (7, 3));
     c.subscribed(&mut third);
     let second = c.attempts(&fw.info, (7, 2));
@@ -53,7 +53,7 @@ fn a_subscribe_that_comes_after_a_later_one_of_its_process_is_closed_and_harms_n
         why.contains("number 2") && why.contains("number 3"),
         "{why}"
     );
-    // No ERROR, which would be for good, on either stream; and the newer one works.
+    // Neither stream gets an ERROR, which would be permanent, and the newer one works.
     c.hears_nothing(&second);
     c.suppresses(&second);
     c.disconnects(&second);
@@ -77,16 +77,16 @@ fn a_process_that_was_replaced_does_not_throw_out_its_successor() {
     c.disconnects(&old);
     let mut new = c.attempts(&old.info, (8, 1));
     c.subscribed(&mut new);
-    // It was stopped meanwhile, or what it said took long.
+    // The old process was suspended meanwhile, or its call was delayed.
     let late = c.attempts(&old.info, (7, 2));
     assert_eq!(c.error(&late), "Framework failed over");
     c.closed(late.conn);
     c.hears_nothing(&new);
-    // When nobody else is there, it is better than nobody.
+    // If no other instance is connected, the old one is accepted.
     c.disconnects(&new);
     let mut back = c.attempts(&old.info, (7, 3));
     c.subscribed(&mut back);
-    // Who says nothing of itself takes over, as in Mesos.
+    // An instance that sends no attempt number takes over, as in Mesos.
     let plain = c.comes_back(&back);
     assert_eq!(c.error(&back), "Framework failed over");
     c.closed(back.conn);
@@ -106,7 +106,7 @@ fn a_process_that_did_not_hear_its_id_is_given_the_same_again() {
     let mut other = c.attempts(&info("web"), (8, 1));
     c.subscribed(&mut other);
     assert_ne!(other.id, first.id);
-    // An operator's removal is for good: what comes again is a new framework.
+    // An operator's removal is permanent: the next subscription is a new framework.
     let remove = allot::RemoveFrameworkRequest {
         framework_id: other.id.clone(),
     };
@@ -166,7 +166,7 @@ fn without_a_failover_timeout_tasks_die_with_the_stream_and_the_id_is_barred() {
     c.launched(&agent);
     c.disconnects(&fw);
     assert_eq!(c.killed(&agent), "t");
-    // What the task holds stays its own until it is dead.
+    // The task keeps its resources until it is terminal.
     assert_eq!(c.cpus(&agent), [4.0, 4.0, 0.0]);
     let next = c.framework("next");
     c.turn();
@@ -236,7 +236,7 @@ fn after_a_restart_frameworks_and_agents_find_each_other_again() {
     c.goes(&agent, &fw, "t", TaskState::TaskRunning);
     c.master_restarts();
     let fw = c.comes_back(&fw);
-    // Until the agent is back nobody can say how the task is, so nobody does.
+    // Until the agent reregisters, the task's state is unknown, so there is no response.
     c.reconciles(&fw, &[("t", Some(&agent.id))]);
     c.reconciles(&fw, &[("t", None)]);
     c.hears_nothing(&fw);
@@ -297,7 +297,7 @@ fn another_principal_cannot_take_a_framework_over() {
     stolen.principal = Some("mallory".to_owned());
     let refused = c.subscribe(stolen).unwrap_err();
     assert!(refused.contains("alice") && refused.contains("mallory"));
-    // The rightful one was not disturbed.
+    // The original framework is unaffected.
     c.suppresses(&fw);
     c.hears_nothing(&fw);
 }

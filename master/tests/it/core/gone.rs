@@ -1,4 +1,4 @@
-//! Agents that do not answer, and agents that are removed because they never will.
+//! Agents that do not respond, and agents that are removed because they never will.
 
 use allotment_master::core::{Refusal, Request};
 use allotment_proto::allot;
@@ -38,7 +38,7 @@ fn a_stopped_agent_gets_no_work_for_longer_than_an_answer_may_take() {
     let (agent, fw, _) = running(&mut c);
     c.pass(10 * SECOND, &[&agent]);
     let offer = c.offers(&fw).remove(0);
-    // It is stopped here, and nobody knows.
+    // The agent is suspended here, unnoticed by the master.
     c.answering = false;
     c.accepts(&fw, &offer, vec![task("u", &offer, "cpus:1; mem:32")]);
     let Message::Launch(_) = c.agent_hears(&agent) else {
@@ -48,7 +48,7 @@ fn a_stopped_agent_gets_no_work_for_longer_than_an_answer_may_take() {
     assert_eq!(state(&mut c), ["silent"]);
     c.pass(10 * SECOND, &[]);
     c.hears_nothing(&fw);
-    // It goes on where it was.
+    // The agent resumes.
     c.answering = true;
     c.goes(&agent, &fw, "u", TaskState::TaskRunning);
     assert_eq!(state(&mut c), ["registered"]);

@@ -1,4 +1,4 @@
-//! Peers that lie, whether by malice or by mistake: the cluster goes on unharmed.
+//! Peers that send false data, maliciously or by mistake, do not harm the cluster.
 
 use allotment_proto::allot::agent_message::Message as Says;
 use allotment_proto::mesos::{self, TaskState};
@@ -105,7 +105,7 @@ fn an_agent_cannot_end_a_task_of_another_agent() {
     let (honest, liar, fw) = two_agents(&mut c);
     c.reports(&liar, &fw, "t", TaskState::TaskFailed);
     c.acknowledged(&liar);
-    // Nor in the other's name.
+    // Nor can it do so under the other agent's id.
     let forged = Ag {
         conn: liar.conn,
         ..honest.clone()
@@ -151,7 +151,7 @@ fn updates_for_unknown_tasks_and_frameworks_reach_nobody() {
     };
     c.reports(&liar, &stranger, "t9", TaskState::TaskRunning);
     assert_eq!(c.shut_down(&liar), "nobody");
-    // A live task that nobody launched must not live.
+    // A running task that no framework launched must be killed.
     c.reports(&liar, &fw, "t9", TaskState::TaskRunning);
     c.acknowledged(&liar);
     assert_eq!(c.killed(&liar), "t9");

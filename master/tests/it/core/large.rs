@@ -1,4 +1,5 @@
-//! Tasks with long descriptions: what fits is launched, and what could not be said is refused.
+//! Tasks with large descriptions: those that fit into a message are launched, and the others are
+//! rejected.
 
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::mesos::task_status::Reason;

@@ -1,4 +1,4 @@
-//! Agents that state when they leave.
+//! Agents with a declared lifetime.
 
 use allotment_master::core::Request;
 use allotment_proto::allot::agent_message::Message as Says;

@@ -1,4 +1,4 @@
-//! Stories about the master's core; see `cluster` for the language they are told in.
+//! Scenario tests of the master's core. See `cluster` for the test harness.
 
 mod accounting;
 mod agents;

@@ -1,4 +1,4 @@
-//! Who is offered what, and what becomes of offers.
+//! The allocation of offers to frameworks, and the lifecycle of offers.
 
 use allotment_proto::mesos::TaskState;
 use allotment_proto::mesos::task_status::Reason;
@@ -55,7 +55,7 @@ fn a_round_that_reached_its_bound_goes_on_before_any_time_passes() {
         told.is_some_and(|line| line.contains("of 5 agents")),
         "{why:?}"
     );
-    // Not a moment later, and another framework's wish in the middle of it.
+    // No time passes, and another framework subscribes in the middle of the round.
     let late = c.framework("late");
     let now = c.now;
     while c.core.next_deadline().is_some_and(|at| at <= now) {
@@ -327,7 +327,8 @@ fn people_hear_of_an_offer_with_the_turn_and_of_what_follows_in_sums() {
         ["offer-sent: web is offered cpus:2; mem:1024 on a1"]
     );
 
-    // Of each fate the first is told at once, and what follows within a tenth of a second in sums.
+    // The first offer with each outcome is reported at once. Those within the next tenth of a
+    // second are aggregated.
     for i in 0..3 {
         let offer = if i == 0 {
             offer.clone()
@@ -357,7 +358,7 @@ fn people_hear_of_an_offer_with_the_turn_and_of_what_follows_in_sums() {
         ]
     );
 
-    // Nothing more is told where nothing more happens, and the news ends with its framework.
+    // No events are reported while nothing happens, and reporting ends with the framework.
     c.pass(SECOND, &[&agent]);
     assert_eq!(told(&mut c), Vec::<String>::new());
 }
@@ -392,7 +393,7 @@ fn who_does_not_answer_makes_others_wait_once_and_then_waits_itself() {
     c.pass(20 * SECOND, &[&agent]);
     c.offers(&silent);
     let offer = stays_silent(&mut c, 600);
-    // An answer makes the next pause short again.
+    // A response resets the backoff.
     c.declines(&silent, &offer, Some(1.0));
     c.pass(2 * SECOND, &[&agent]);
     c.offers(&silent);

@@ -1,4 +1,4 @@
-//! What operators see and may do.
+//! Operators' views and commands.
 
 use allotment_master::core::{Refusal, Reply, Request};
 use allotment_proto::allot;

@@ -1,4 +1,4 @@
-//! Guarantees that nothing free meets, when the operator lets others give back.
+//! Preemption for guarantees that free resources cannot meet, if the operator enables it.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ fn waits_for(c: &mut Cluster, fw: &Fw, needs: &str) {
     c.calls(fw, call);
 }
 
-/// `dev` runs two tasks on each of two agents, the last one launched later; then `prod` comes.
+/// `dev` runs two tasks on each of two agents, the last one launched later. Then `prod` subscribes.
 fn full(c: &mut Cluster) -> (Fw, Fw, [Ag; 2]) {
     let dev = c.framework("dev");
     let agents = ["a", "b"].map(|host| c.agent(host, "cpus:4; mem:4096; ports:[1-9]"));
@@ -121,7 +121,7 @@ fn a_role_gets_back_what_it_is_guaranteed_and_no_more() {
         0,
         "it has its guarantee"
     );
-    // Of what nobody needs.
+    // Discards the offers of resources that neither framework needs.
     c.all_heard_by(&dev);
     c.all_heard_by(&prod);
 }

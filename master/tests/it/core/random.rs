@@ -1,8 +1,8 @@
 //! Random histories: agents, frameworks and the master fail and return in any order.
 //!
-//! The model agents know what really runs. After every step the books must be right; no launch
-//! may reach an agent that has no room for it; and once the faults stop, every task of every
-//! framework has ended and everything is free.
+//! The model agents know which tasks really run. After every step the master's accounting must be
+//! correct, and no launch may reach an agent without enough resources for it. Once the faults stop,
+//! every task of every framework ends and all resources are free.
 
 use std::collections::BTreeMap;
 
@@ -38,12 +38,12 @@ struct ModelFramework {
     fw: Fw,
     connected: bool,
     gone: bool,
-    /// The faults are over and every agent is back.
+    /// The faults have stopped and every agent has reregistered.
     agents_back: bool,
     offers: Vec<mesos::Offer>,
     stale: Vec<mesos::Offer>,
     unacknowledged: Vec<mesos::TaskStatus>,
-    /// Every task it launched and whether it heard of its end.
+    /// Every task that it launched, and whether it received the terminal update.
     tasks: BTreeMap<String, bool>,
 }
 
@@ -141,7 +141,7 @@ impl World {
             19 if y.is_multiple_of(3) => self.operate(a, y / 3),
             _ => self.c.turn(),
         }
-        // Now and then what was said is still on its way when the next thing happens.
+        // Sometimes messages are still in flight when the next action happens.
         if !y.is_multiple_of(5) {
             self.settle();
         }
@@ -157,7 +157,7 @@ impl World {
         if !fw.connected {
             return;
         }
-        // Now and then one that is long gone.
+        // Sometimes uses a stale offer.
         let offer = if y.is_multiple_of(7) && !fw.stale.is_empty() {
             fw.stale[usize::from(y) % fw.stale.len()].clone()
         } else if fw.offers.is_empty() {
@@ -190,7 +190,7 @@ impl World {
         }
     }
 
-    /// One task of the agent goes on.
+    /// Advances one task of the agent to its next state.
     fn report(&mut self, a: usize, y: u16) {
         let n = self.agents[a].tasks.len();
         if n == 0 {
@@ -295,7 +295,7 @@ impl World {
         if self.agents[a].connected {
             self.agents[a].connected = false;
             let ag = self.agents[a].ag.clone();
-            // What was on its way is lost.
+            // Messages in flight are lost.
             self.c.all_heard_by_agent(&ag);
             self.c.was_closed(ag.conn);
             self.c.loses_session(&ag);
@@ -304,7 +304,8 @@ impl World {
         }
     }
 
-    /// An operator sets something; what contradicts how things stand is refused, and that is that.
+    /// Applies an operator command. One that conflicts with the current state is rejected, which is
+    /// fine.
     fn operate(&mut self, a: usize, y: u16) {
         let role = ["a", "b", "c"][usize::from(y / 4 % 3)];
         let request = match y % 4 {
@@ -339,7 +340,7 @@ impl World {
         let _refused = self.c.ask(request);
     }
 
-    /// Nothing that ran there does any more, and nobody there knows what did.
+    /// Reboots the agent: its tasks stop, and it has no record of them.
     fn agent_reboots(&mut self, a: usize) {
         if self.agents[a].connected {
             self.agent_flips(a);
@@ -441,7 +442,7 @@ impl World {
         }
     }
 
-    /// Everybody takes in what was said to them.
+    /// Delivers all pending messages to the agents and frameworks.
     fn settle(&mut self) {
         for agent in &mut self.agents {
             if agent.connected && self.c.was_closed(agent.ag.conn) {
@@ -465,7 +466,8 @@ impl World {
         }
     }
 
-    /// The faults stop; everybody returns, kills what runs and acknowledges what ended.
+    /// Stops the faults. All peers reconnect, running tasks are killed, and terminal updates are
+    /// acknowledged.
     fn heal(&mut self) {
         for a in 0..self.agents.len() {
             if !self.agents[a].connected {
@@ -593,7 +595,7 @@ impl ModelFramework {
             event::Type::Update => {
                 let status = heard.update.unwrap().status;
                 let id = status.task_id.value.clone();
-                // An unknown task may come back with an agent that is away.
+                // An unknown task may still return with a disconnected agent.
                 let unknown = status.state() == TaskState::TaskUnknown && self.agents_back;
                 if convert::is_terminal(status.state()) || unknown {
                     self.tasks.insert(id, true);

@@ -1,4 +1,4 @@
-//! Reservations and volumes, made by frameworks and operators, and kept.
+//! Reservations and volumes: their creation by frameworks and operators, and their persistence.
 
 use allotment_master::core::{Refusal, Reply, Request};
 use allotment_proto::allot::master_message::Message;
@@ -55,7 +55,7 @@ fn able(c: &mut Cluster, name: &str, more: &[capability::Type]) -> Fw {
     })
 }
 
-/// What the agent was told that it has now; it will report that.
+/// The total resources that the master sent to the agent, which it will report from now on.
 fn told(c: &mut Cluster, agent: &mut Ag) -> Resources {
     match c.agent_hears(agent) {
         Message::ApplyResources(apply) => {
@@ -175,7 +175,7 @@ fn a_reservation_survives_a_restart_of_the_master_and_one_of_the_agent() {
     c.ask(request).unwrap();
     let unaware = agent.clone();
     let total = told(&mut c, &mut agent);
-    // The agent never heard of it: its session broke, and the master died, too.
+    // The agent never received the reservation: its session broke, and the master failed too.
     c.master_restarts();
     let mut back = c.returns(&unaware, Vec::new(), &[]);
     assert_eq!(told(&mut c, &mut back), total);
@@ -289,7 +289,7 @@ fn a_volume_is_used_under_another_path_and_destroyed_only_when_unused() {
     assert_eq!(c.launched(&agent), ["t"]);
     c.goes(&agent, &fw, "t", TaskState::TaskRunning);
     let offer = c.only_offer_to(&fw);
-    // The agent comes back with it and its own words for the path.
+    // The agent reregisters with the volume and its own form of the path.
     c.loses_session(&agent);
     c.rescinded(&fw);
     let mut agent = c.returns(

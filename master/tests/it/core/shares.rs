@@ -1,4 +1,4 @@
-//! What operators set: weights, quotas, planned absences, drains; and what frameworks want.
+//! Operator settings (weights, quotas, maintenance windows, drains) and frameworks' demand.
 
 use std::time::Duration;
 
@@ -102,7 +102,7 @@ fn a_limit_below_what_is_used_is_refused_with_numbers_unless_forced() {
         refused.starts_with("role web would be limited to cpus 1 but uses 2"),
         "{refused}"
     );
-    // What is only offered does not count as used, and is taken back.
+    // Offered resources do not count as used, and are rescinded.
     set(&mut c, quota("web", None, Some(2.0))).unwrap();
     assert_eq!(c.rescinded(&fw), rest.id);
     let rest = c.only_offer_to(&fw);
@@ -214,7 +214,7 @@ fn a_weight_counts_at_once_among_the_roles_that_compete() {
         c.ask(Request::SetWeight(allot::SetWeightRequest { role, weight }))
             .unwrap();
     };
-    // Nobody is in the first; the second does not compete with ops.
+    // The first role has no framework, and the second does not compete with `ops`.
     weigh(&mut c, "nobody");
     let web = c.framework("eng/web");
     weigh(&mut c, "eng/web");
@@ -379,7 +379,7 @@ fn frameworks_are_asked_to_leave_an_agent_and_what_they_answer_is_shown() {
     assert_eq!(views[0].answers[0].answer, "accepted");
     assert_eq!(views[0].answers[0].framework_name, "web");
     assert_eq!(views[0].unavailable_seconds, Some(600.0));
-    // Over, by itself.
+    // The window ends by itself.
     c.pass(700 * SECOND, &[&agent]);
     let Ok(Reply::Agents(views)) = c.ask(Request::ListAgents) else {
         panic!("no agents");

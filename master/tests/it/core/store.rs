@@ -1,4 +1,4 @@
-//! The key-value store: leases, and what watchers hear.
+//! The key-value store: leases and watches.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ fn keys(c: &mut Cluster) -> Vec<String> {
     }
 }
 
-/// Keys that changed since the last call, those deleted with a minus.
+/// The keys that changed since the last call. Deleted keys have a minus sign.
 fn news(c: &mut Cluster) -> Vec<(u64, Vec<String>)> {
     let news = std::mem::take(&mut c.store_news).into_iter();
     news.map(|record| {

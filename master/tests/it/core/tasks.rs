@@ -1,4 +1,4 @@
-//! Tasks: launched, updated, killed, reconciled, remembered.
+//! Tasks: launch, status updates, kill, reconciliation and history.
 
 use allotment_proto::allot::agent_message::Message as Says;
 use allotment_proto::mesos::task_status::Reason;
@@ -61,7 +61,7 @@ fn resources_are_free_when_the_task_is_over_though_updates_still_wait() {
     );
     assert_eq!(c.cpus(&agent), [4.0, 0.0, 0.0]);
     assert_eq!(c.update(&fw).1, TaskState::TaskRunning);
-    // What the framework is told on request is what it was told: updates come in order.
+    // Reconciliation reports the last state that was forwarded, because updates arrive in order.
     c.reconciles(&fw, &[("t", None)]);
     assert_eq!(c.update(&fw).1, TaskState::TaskRunning);
     c.acknowledges(&fw, &running);
@@ -84,7 +84,7 @@ fn repeated_updates_are_forwarded_and_free_nothing_twice() {
     assert_eq!(c.status(&fw), sent);
     c.acknowledges(&fw, &sent);
     c.acknowledged(&agent);
-    // The acknowledgement got lost on its way to the agent, which repeats itself.
+    // The acknowledgement was lost on its way to the agent, which retries the update.
     c.says(&agent, Says::Update(again));
     assert_eq!(c.status(&fw), sent);
     c.acknowledges(&fw, &sent);
@@ -131,7 +131,7 @@ fn a_kill_while_the_agent_is_away_reaches_it_when_it_is_back() {
     c.loses_session(&agent);
     c.kills(&fw, "t");
     assert_eq!(c.update(&fw).1, TaskState::TaskStaging);
-    // A framework that answers the answer by another KILL is not answered again.
+    // A framework that reacts to the response with another KILL gets no further response.
     c.kills(&fw, "t");
     c.hears_nothing(&fw);
     let agent = c.returns(
@@ -233,7 +233,7 @@ fn a_bad_task_is_refused_and_the_good_ones_beside_it_run() {
         }
     };
     let executor = |t: &mut mesos::TaskInfo| t.executor = Some(Box::default());
-    // The image says what runs.
+    // The image defines the command.
     let image = |t: &mut mesos::TaskInfo| {
         t.container = Some(Box::new(mesos::ContainerInfo {
             r#type: mesos::container_info::Type::Docker.into(),
@@ -275,7 +275,7 @@ fn a_bad_task_is_refused_and_the_good_ones_beside_it_run() {
     insta::assert_snapshot!(faults.join("\n"));
 }
 
-/// Nothing that the framework could take for the end of the task that lives.
+/// The framework must receive nothing that it could mistake for the end of the running task.
 #[test]
 fn a_second_task_of_one_id_is_refused_and_the_living_one_is_not_spoken_of() {
     let mut c = Cluster::new();
@@ -290,7 +290,7 @@ fn a_second_task_of_one_id_is_refused_and_the_living_one_is_not_spoken_of() {
         c.rejected(&fw)
             .starts_with("a second task t was not launched")
     );
-    // The same call arrives again, and names an offer that is gone by now.
+    // The same call arrives again, and names an offer that no longer exists.
     c.accepts(
         &fw,
         &offer,

@@ -8,7 +8,7 @@ use super::harness::*;
 
 const WITH_PORTS: &str = "cpus:4 mem:1024 ports:31000-31009";
 
-/// What a task tells service discovery.
+/// A task's service discovery information.
 fn discoverable() -> Value {
     json!({"labels": {"labels": [{"key": "k", "value": "v"}]},
         "discovery": {"visibility": "CLUSTER", "name": "www",

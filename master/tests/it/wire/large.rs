@@ -9,7 +9,7 @@ use allotment_proto::{allot, convert};
 use super::{Agent, agent, channel, config, framework, registration, tasks};
 use allotment_master::start;
 
-/// A task with so many bytes of environment, on an agent.
+/// A task on an agent, with `len` bytes of environment.
 fn task(id: usize, agent: &str, len: usize) -> mesos::TaskInfo {
     let variable = mesos::environment::Variable {
         name: "LARGE".to_owned(),
@@ -73,7 +73,7 @@ async fn hundreds_of_large_tasks_start_at_once_and_survive_their_agents_return()
     })
     .await;
     hears_of(&mut first, large.len()).await;
-    // An agent of an earlier version describes its tasks whole.
+    // An agent of an earlier version sends the full descriptions of its tasks.
     let framework_id = mesos::FrameworkId { value: fw_id };
     let records = large.into_iter().map(|task| allot::TaskRecord {
         framework_id: framework_id.clone(),

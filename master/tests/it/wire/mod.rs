@@ -1,6 +1,7 @@
-//! The edge over real sockets: a raw gRPC client plays frameworks, and a fake agent (it runs
-//! nothing; it only says that it does) registers over the wire. One test kills a master's
-//! process with SIGKILL and starts another on the same folder.
+//! Tests of the edge over real sockets. A raw gRPC client acts as the frameworks, and a fake agent
+//! registers and reports tasks without running them.
+//!
+//! One test kills a master's process with SIGKILL and starts another on the same directory.
 
 mod large;
 
@@ -323,7 +324,7 @@ async fn a_task_goes_from_offer_to_acknowledged_end_over_the_wire() {
     while kinds.last().is_none_or(|kind| kind != "task-finished") {
         kinds.push(watch.message().await.unwrap().unwrap().kind);
     }
-    // How offers are summed up depends on the time that passes.
+    // The aggregation of offer events depends on timing.
     let offers = kinds.extract_if(.., |kind| kind.starts_with("offer-"));
     assert_eq!(offers.take(1).collect::<Vec<_>>(), ["offer-sent"]);
     kinds.retain(|kind| !kind.starts_with("offer-"));
@@ -506,7 +507,7 @@ async fn a_taken_port_is_refused_by_name() {
     assert!(error.contains(&listen.to_string()), "{error}");
 }
 
-/// The files of the registry whose names begin so.
+/// The registry's files whose names have this prefix.
 fn files_of_the_log(folder: &Path, kind: &str) -> Vec<std::path::PathBuf> {
     let all = std::fs::read_dir(folder.join("raft")).unwrap();
     let all = all.map(|entry| entry.unwrap().path());
@@ -554,7 +555,7 @@ async fn a_tail_that_a_crash_tore_is_cut_and_the_rest_is_there() {
     torn.extend_from_slice(b"aBlk\x00\x10\x00\x00 what was being written");
     std::fs::write(file, torn).unwrap();
     let master = start(config(folder.path())).await.unwrap();
-    // It is known, and so may come back under its id.
+    // The framework is known, so it may resubscribe with its id.
     let (_, again) = framework(&channel(master.url()).await, Some(&id)).await;
     assert_eq!(again, id);
     master.stop().await;

@@ -1,5 +1,5 @@
-//! A model of Spark's driver with dynamic allocation: it asks for 1, 2, 4, … more executors each
-//! second of backlog, gives back those that are idle, and knows of pods what it is told.
+//! A model of Spark's driver with dynamic allocation. It requests 1, 2, 4, … more executors for
+//! each second of backlog, releases idle ones, and learns of pods only from the framework.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,24 +7,24 @@ use std::time::Duration;
 use allotment_types::Timestamp;
 use serde_json::Value;
 
-/// From a running process to an executor that takes tasks.
+/// The time from process start until an executor accepts tasks.
 const START: Duration = Duration::from_secs(4);
-/// As `allot spark conf` sets it.
+/// The value that `allot spark conf` sets.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_EVERY: Duration = Duration::from_secs(30);
 
-/// An application of one stage.
+/// An application with a single stage.
 #[derive(Debug, Clone)]
 pub(crate) struct Job {
     pub(crate) at: Timestamp,
     pub(crate) tasks: Vec<Duration>,
     pub(crate) executors_max: usize,
     pub(crate) mem_mib: u64,
-    /// Its driver dies without a word after its last task.
+    /// Whether its driver crashes without cleaning up after the last task.
     pub(crate) dies: bool,
 }
 
-/// What a driver asks of the framework; executors go by their numbers.
+/// A driver's request to the framework. Executors are identified by number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ask {
     Watch,
@@ -36,16 +36,17 @@ pub(super) enum Ask {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Executor {
-    /// Its pod was not seen yet.
+    /// Requested, but its pod has not been observed yet.
     Asked,
     Pending,
-    /// It is free from then on; until then it starts, or works on a task of this length.
+    /// Running, and free from the given time. Until then it is starting, or running a task of the
+    /// given length.
     Up(Timestamp, Option<Duration>),
 }
 
 #[derive(Debug)]
 pub(super) struct Driver {
-    /// Its tasks are those that wait.
+    /// The job, whose `tasks` are those still waiting.
     pub(super) job: Job,
     executors: BTreeMap<u64, Executor>,
     n_asked: u64,
@@ -53,7 +54,7 @@ pub(super) struct Driver {
     polled: Timestamp,
 }
 
-/// Which executor a pod is.
+/// The executor number of a pod.
 fn number(pod: &Value) -> Option<u64> {
     pod["metadata"]["name"]
         .as_str()?
@@ -74,7 +75,7 @@ impl Driver {
         }
     }
 
-    /// What it asks now; `None` when its job is done.
+    /// Returns the driver's requests for this second, or `None` when its job is done.
     pub(super) fn on_second(&mut self, now: Timestamp) -> Option<Vec<Ask>> {
         let mut asks = Vec::new();
         let mut n_busy = 0;

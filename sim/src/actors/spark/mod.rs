@@ -1,5 +1,5 @@
-//! The Spark framework in the simulator: its real core behind its real routes, asked by models of
-//! Spark's `driver`. Effects wait for their write, as in its own edge.
+//! The Spark framework in the simulator: its real core and routes, called by models of Spark's
+//! `driver`. Effects wait for their write, as in the real process.
 
 mod driver;
 
@@ -23,11 +23,11 @@ use crate::faults::CrashPoint;
 use crate::faults::injected_bug::InjectedBug;
 use crate::rng;
 
-/// Of the framework, its role, and its namespace in the store.
+/// The name of the framework, its role and its namespace in the store.
 pub(crate) const NAME: &str = "spark";
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The framework and its drivers, which go by their numbers.
+/// The framework and its Spark drivers, which are identified by number.
 #[derive(Debug)]
 pub(crate) struct Spark {
     core: Core,
@@ -36,9 +36,9 @@ pub(crate) struct Spark {
     script: VecDeque<Job>,
     drivers: BTreeMap<usize, Driver>,
     next_second: Timestamp,
-    /// When each job that is done was submitted, and when it was done.
+    /// The submission and completion times of the finished jobs.
     pub(crate) done: Vec<(Timestamp, Timestamp)>,
-    /// To be asked, asked and not answered, and watching.
+    /// The requests to send, the unanswered requests and the open watches.
     outbox: Vec<(usize, Ask)>,
     asked: BTreeMap<RequestId, (usize, Ask)>,
     watches: BTreeMap<RequestId, usize>,
@@ -47,7 +47,7 @@ pub(crate) struct Spark {
     failed: BTreeSet<String>,
     queued: Effects<Record, Effect>,
     writing: Option<Vec<Effect>>,
-    /// Where it dies in its next step that writes.
+    /// The point at which the process crashes in its next step that writes.
     pub(crate) die_at: Option<CrashPoint>,
     bug: InjectedBug,
 }
@@ -77,7 +77,7 @@ impl Spark {
         }
     }
 
-    /// Jobs that are to come or under way.
+    /// The number of jobs that are scheduled or running.
     pub(crate) fn n_unfinished(&self) -> usize {
         self.script.len() + self.drivers.len()
     }
@@ -182,7 +182,7 @@ impl Spark {
             .append(Framework::step(&mut self.core, now, input));
     }
 
-    /// Hands the drivers' requests in, and writes or performs what follows.
+    /// Submits the drivers' requests, then writes the resulting records or performs the effects.
     fn flush(&mut self, now: Timestamp) -> Result<Vec<Deed>, BrokenInvariant> {
         for (driver, ask) in std::mem::take(&mut self.outbox) {
             self.last_request += 1;
@@ -230,7 +230,7 @@ impl Spark {
                         self.on_told(now, id, &event.map_err(|error| broken!("{error}"))?)?;
                     }
                 }
-                // Nobody asks why here.
+                // The simulation sends no `why` requests.
                 Effect::Survey => {}
             }
         }
@@ -282,7 +282,8 @@ impl Spark {
         Ok(())
     }
 
-    /// Another process with what the store holds. Drivers watch again, and repeat what was not answered.
+    /// Starts a new process that recovers from the store. Drivers reopen their watches and repeat
+    /// unanswered requests.
     pub(crate) fn restart(
         &mut self,
         now: Timestamp,
@@ -331,7 +332,8 @@ fn commit(records: Vec<Record>) -> Deed {
     })
 }
 
-/// Nothing is launched that another process would take for waiting, and launch again.
+/// Checks that every launch is persisted. Otherwise a restarted process would consider the pod
+/// waiting and launch it again.
 pub(crate) fn check_kept(launched: &[Task], registry: &Registry) -> Result<(), BrokenInvariant> {
     for task in launched {
         let key = format!("pod/default/{}", task.name);
@@ -364,7 +366,7 @@ fn request(driver: usize, ask: Ask, role: &Role) -> Result<Request, BrokenInvari
         Ask::Create { executor, mem_mib } => {
             body = json!({
                 "metadata": {"name": format!("{app}-{executor}"), "labels": {"spark-app-selector": app, "spark-role": "executor"}},
-                // Like real ones, those that have lost their driver end by themselves.
+                // Like real executors, these exit by themselves after losing their driver.
                 "spec": {"containers": [{
                     "command": ["sleep", "600"],
                     "resources": {"requests": {"cpu": "1", "memory": format!("{mem_mib}Mi")}},

@@ -8,7 +8,7 @@ use super::site::{Site, spec};
 use crate::contention::users::Kind;
 
 const POOLS: [(&str, u64, u32); 2] = [("small", 2, 4), ("wide", 8, 2)];
-/// The seconds of a turn, and of a call to the provider.
+/// The duration in seconds of a controller turn, and of a call to the provider.
 const SLICE: f64 = 1.0;
 
 fn run(seed: u64) {
@@ -80,8 +80,8 @@ fn run(seed: u64) {
         "seed {seed}: {:?} of {n_jobs}",
         site.outcomes()
     );
-    // Only the provider cut tasks short, never the controller, unless their agent registered
-    // while the call of `stop` was on its way.
+    // Only the provider may cut tasks short. The controller may do so only if their agent
+    // registered while the `stop` call was in flight.
     let raced = site.provider.instances.iter().filter_map(|it| {
         let (started, agent) = it.agent?;
         (it.ended? <= started + SLICE).then_some(agent)

@@ -1,4 +1,4 @@
-//! Which pool grows, how far, and what `allot why` says about it.
+//! Which pool grows, how far, and how `allot why` explains it.
 
 use allotment_pools::core::{Phase, Removal, Request, Spec};
 use serde_json::json;

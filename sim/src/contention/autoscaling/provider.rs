@@ -26,7 +26,7 @@ pub(super) struct Behaviour {
     pub(super) lifetime_secs: Option<u64>,
 }
 
-/// Times are in seconds.
+/// A machine at the provider. Times are in seconds.
 #[derive(Debug)]
 pub(super) struct Instance {
     pub(super) pool: String,
@@ -37,7 +37,7 @@ pub(super) struct Instance {
     pub(super) ended: Option<f64>,
 }
 
-/// An instance's id is its index.
+/// The simulated provider. An instance's ID is its index.
 #[derive(Debug, Default)]
 pub(super) struct Provider {
     pub(super) behaviours: BTreeMap<String, Behaviour>,
@@ -132,7 +132,7 @@ impl Provider {
         all.filter(move |(_, it)| it.ended.is_none() && it.pool.starts_with(pool))
     }
 
-    /// Starts the agents of machines that have booted, and ends those whose lifetime is over.
+    /// Starts the agents of machines that have booted, and ends those whose lifetime has expired.
     pub(super) fn tick(&mut self, cluster: &mut Cluster) {
         let now = cluster.now();
         for id in Vec::from_iter(self.alive("").map(|(id, _)| id)) {

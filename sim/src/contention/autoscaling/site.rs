@@ -1,4 +1,4 @@
-//! A cluster with the controller of pools, its store and its provider.
+//! A cluster with the pools controller, its store and its provider.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -22,7 +22,7 @@ pub(super) struct Site {
     effects: VecDeque<Effect>,
     /// Seconds between two turns of the controller.
     slice: f64,
-    /// The controller's calls to the master fail.
+    /// Whether the controller's calls to the master fail.
     pub(super) is_cut_off: bool,
 }
 
@@ -226,7 +226,7 @@ impl Site {
         }
     }
 
-    /// What the master advises for everything that waits.
+    /// The master's advice for all waiting work.
     pub(super) fn advice(&mut self) -> String {
         let demand = self.cluster.demand().into_iter();
         demand

@@ -11,15 +11,15 @@ use crate::rng;
 
 /// A bursty framework wants something during the first part of each period.
 const PERIOD: Duration = Duration::from_secs(1200);
-/// See [`PERIOD`].
+/// The length of that first part; see [`PERIOD`].
 const BURST: Duration = Duration::from_secs(300);
 /// The most tasks that a bursty framework runs at once.
 const BURST_TASKS: u32 = 120;
 
-/// Who always wants more wants so much.
+/// The demand, in tasks, of a framework that always wants more.
 const ENDLESS: u32 = 100_000;
 
-/// What a machine says of itself.
+/// The attributes of a machine.
 pub(super) fn attributes(on_rack: bool) -> Vec<Attribute> {
     vec![Attribute {
         name: "rack".to_owned(),
@@ -27,7 +27,7 @@ pub(super) fn attributes(on_rack: bool) -> Vec<Attribute> {
     }]
 }
 
-/// What a machine has.
+/// The resources of a machine.
 pub(super) fn machine() -> Resources {
     Resources::cpus_mem(Fixed::units(16), Fixed::units(65_536))
 }
@@ -48,14 +48,14 @@ pub(super) struct Manner {
     lasts_mean: Duration,
     /// When it subscribes.
     pub(super) arrives: Duration,
-    /// Of its role.
+    /// The weight of its role.
     pub(super) weight: u64,
     running: u32,
     rng: Rng,
 }
 
 impl Manner {
-    /// A framework whose tasks are of this size and last so many seconds on average.
+    /// A framework whose tasks have this size and run for `secs` seconds on average.
     pub(super) fn new(rng: Rng, kind: Kind, (cpus, mem): (u64, u64), secs: u64) -> Self {
         Self {
             kind,
@@ -68,7 +68,7 @@ impl Manner {
         }
     }
 
-    /// All of them, by name.
+    /// All frameworks of the experiment, by name.
     pub(super) fn all(seed: u64) -> Vec<(&'static str, Self)> {
         let manner = |name: &'static str, kind, cpus, mem, secs| {
             let rng = rng::stream(seed, name);
@@ -96,7 +96,7 @@ impl Manner {
         }
     }
 
-    /// The demand for so many tasks.
+    /// The demand for `count` tasks.
     pub(super) fn demand(&self, count: u32) -> Demand {
         let bundle: Amounts = self
             .task
@@ -110,7 +110,7 @@ impl Manner {
         }
     }
 
-    /// The agents it wants, when it can say so.
+    /// The framework's agent constraints, used if it reports its demand.
     pub(super) fn constraints(&self) -> Option<Constraints> {
         matches!(self.kind, Kind::Picky).then(|| Constraints {
             groups: vec![vec![Constraint {
@@ -126,7 +126,7 @@ impl Manner {
         there && self.tasks_wanted(now) > 0 && resources.contains(&self.task)
     }
 
-    /// Starts a task: what it takes, and for how long.
+    /// Starts a task, and returns its resources and duration.
     pub(super) fn launch(&mut self) -> (Resources, Duration) {
         self.running += 1;
         let lasts = rng::exponential(&mut self.rng, self.lasts_mean);

@@ -1,8 +1,8 @@
-//! Frameworks that always want more, with tasks of different sizes: does everybody come to a fair
-//! share, and how much lies idle for it?
+//! Frameworks that always want more, with tasks of different sizes. Measures whether each reaches
+//! its fair share, and how much capacity is left idle to achieve that.
 //!
-//! The first of a mix fills the cluster before the others come, which is the worst start: nothing
-//! comes free but what its tasks give back.
+//! The first framework of a mix fills the cluster before the others arrive. This is the worst
+//! start: resources become free only as its tasks end.
 
 use std::time::Duration;
 
@@ -15,11 +15,11 @@ use super::{SAMPLE, Speech};
 use crate::error::SimulationError;
 use crate::rng;
 
-/// When the others come.
+/// When the other frameworks arrive.
 const ARRIVAL: Duration = Duration::from_secs(60);
-/// How long after it shares should be fair.
+/// The time after the arrival by which shares should be fair.
 const SETTLED: Duration = Duration::from_secs(600);
-/// How long it goes on after the arrival.
+/// How long the experiment continues after the arrival.
 const LASTS: Duration = Duration::from_secs(3600);
 
 /// One framework of a mix.
@@ -49,7 +49,7 @@ const fn member(name: &'static str, cpus: u64, fair: f64) -> Member {
 /// Frameworks that share one cluster.
 #[derive(Debug, Clone, Copy)]
 pub struct Mix {
-    /// What the mix is called.
+    /// The name of the mix.
     pub name: &'static str,
     members: &'static [Member],
 }
@@ -115,27 +115,28 @@ pub const MIXES: &[Mix] = &[
     },
 ];
 
-/// How a mix fared.
+/// The results of a mix.
 #[derive(Debug, Clone, PartialEq)]
 pub struct MixReport {
-    /// The mix.
+    /// The name of the mix.
     pub name: &'static str,
-    /// Fair shares in percent, and shares from the tenth minute after the last arrival on.
+    /// For each framework, its fair share and its mean share from ten minutes after the last
+    /// arrival, in percent.
     pub shares: Vec<(f64, f64)>,
-    /// How far the one farthest from its fair share was off in the eleventh minute, in points.
+    /// The largest deviation from a fair share in the eleventh minute, in percentage points.
     pub off: f64,
-    /// How much of the fuller resource tasks used while somebody waited, in percent: over the hour,
-    /// and in its first ten minutes.
+    /// The utilization of the most used resource while frameworks waited, in percent: over the
+    /// hour, and in its first ten minutes.
     pub used: (f64, f64),
-    /// The longest that a framework waited whose next task would have fitted.
+    /// The longest wait of a framework whose next task would have fitted.
     pub waited_most: Duration,
 }
 
-/// Plays a mix for an hour after the last arrival on machines of 16 cores and 64 GiB. The same
+/// Simulates a mix for an hour after the last arrival, on machines of 16 cores and 64 GiB. The same
 /// arguments give the same report.
 ///
 /// # Errors
-/// A sentence, should an id be impossible.
+/// Fails with a message if an ID is invalid.
 pub fn mix_experiment(
     seed: u64,
     n_agents: usize,

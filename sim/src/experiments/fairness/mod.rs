@@ -1,16 +1,15 @@
-//! Who gets what over hours, and how long anybody waits: the allocation module alone on virtual
-//! time, with frameworks of very different manners.
+//! Measures shares and waiting times over hours. Runs only the allocation module, on virtual time,
+//! with frameworks that behave very differently.
 //!
-//! - *greedy*: always wants more, and takes whatever it is offered.
-//! - *picky*: always wants more, but only whole halves of machines of one rack.
-//! - *bursty*: wants much for some minutes, then nothing, and declines in between.
-//! - *idle*: wants nothing and never says so; it declines, as frameworks do.
+//! - *greedy*: always wants more, and accepts whatever it is offered.
+//! - *picky*: always wants more, but only halves of machines in one rack.
+//! - *bursty*: wants a lot for some minutes, then nothing, and declines in between.
+//! - *idle*: wants nothing and never reports that; it declines, as real frameworks do.
 //!
-//! Nobody suppresses. Frameworks either say nothing of what they want, as those written for Mesos,
-//! so that the module has nothing but declines to go by; or they say which tasks wait; or they state
-//! their demand.
-//! A framework *waits* while its next task would fit into what no task uses on some machine (be it
-//! free or offered to somebody else) and it has no offer in hand that fits.
+//! No framework suppresses offers. Frameworks report nothing about their demand, like those written
+//! for Mesos, so that the module sees only declines; or they report their pending tasks; or they
+//! state their demand. A framework *waits* while its next task would fit into the unused resources
+//! of some machine (whether free or offered to another framework) and it holds no offer that fits.
 
 mod manners;
 mod mixes;
@@ -29,57 +28,57 @@ use crate::error::SimulationError;
 
 pub use mixes::{MIXES, Mix, MixReport, mix_experiment};
 
-/// How often shares are looked at.
+/// The interval at which shares are sampled.
 const SAMPLE: Duration = Duration::from_secs(10);
-/// From offer to answer.
+/// The time that a framework takes to answer an offer.
 const ANSWER: Duration = Duration::from_millis(100);
-/// Mesos' default for what is declined.
+/// Mesos' default filter duration for declined resources.
 const REFUSE: Duration = Duration::from_secs(5);
 
-/// Whether frameworks say what they want.
+/// How frameworks report their demand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Speech {
-    /// They decline what they do not want, and no more.
+    /// They only decline what they do not want.
     Declines,
-    /// They state a demand whenever it changes, and picky ones a constraint: they are offered that
-    /// and no fragments.
+    /// They state a demand whenever it changes, and picky ones also a constraint. They are offered
+    /// exactly that, and no fragments.
     Demands,
-    /// They say which tasks they would start, and picky ones a constraint: they are offered
-    /// whatever their share brings.
+    /// They report their pending tasks, and picky ones also a constraint. They are offered whatever
+    /// their share allows.
     Pending,
 }
 
-/// How one framework fared.
+/// The results of one framework.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Fared {
-    /// Its name, which tells its manner.
+    /// The framework's name, which indicates its behaviour.
     pub name: String,
-    /// The longest it waited.
+    /// The longest wait.
     pub waited_most: Duration,
-    /// Its dominant share over time, on average.
+    /// The mean dominant share over time.
     pub share_mean: f64,
-    /// Offers that it got.
+    /// The number of offers received.
     pub offers: u64,
-    /// Of them declined as a whole.
+    /// The number of offers declined entirely.
     pub declined: u64,
-    /// Tasks that it ran.
+    /// The number of tasks run.
     pub tasks: u64,
 }
 
-/// What happened.
+/// The results of a fairness experiment.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FairnessReport {
     /// The root seed.
     pub seed: u64,
-    /// Machines.
+    /// The number of machines.
     pub agents: usize,
-    /// How long.
+    /// The simulated duration.
     pub lasted: Duration,
-    /// When, and the dominant share of each framework.
+    /// The sample times, each with the dominant share of every framework.
     pub shares: Vec<(Timestamp, Vec<f64>)>,
-    /// The frameworks.
+    /// The results of each framework.
     pub fared: Vec<Fared>,
-    /// Rounds of the module.
+    /// The number of allocation rounds.
     pub rounds: u64,
 }
 
@@ -110,11 +109,11 @@ impl FairnessReport {
     }
 }
 
-/// Plays `lasting` of virtual time on `n_agents` machines of 16 cores and 64 GiB. The same
+/// Simulates `lasting` of virtual time on `n_agents` machines of 16 cores and 64 GiB. The same
 /// arguments give the same report.
 ///
 /// # Errors
-/// A sentence, should an id be impossible.
+/// Fails with a message if an ID is invalid.
 pub fn fairness_experiment(
     seed: u64,
     n_agents: usize,

@@ -1,4 +1,4 @@
-//! The allocation module alone on virtual time, with frameworks that answer offers.
+//! Runs only the allocation module on virtual time, with frameworks that answer offers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -38,7 +38,7 @@ pub(super) struct Play {
     events: BTreeMap<(Timestamp, u64), Event>,
     n_events: u64,
     pub(super) frameworks: BTreeMap<FrameworkId, Framework>,
-    /// What no task uses, by agent: free, or offered.
+    /// The resources on each agent that no task uses: free or offered.
     pub(super) unused: BTreeMap<AgentId, Resources>,
     /// The agents of the rack that picky frameworks want.
     rack: BTreeSet<AgentId>,
@@ -46,7 +46,7 @@ pub(super) struct Play {
 }
 
 impl Play {
-    /// Machines with everything free, and a role for each of the frameworks.
+    /// Creates idle machines, and a role for each framework.
     pub(super) fn new(
         cast: Vec<(&str, Manner)>,
         n_agents: usize,
@@ -153,7 +153,7 @@ impl Play {
     fn happens(&mut self, event: Event) {
         match event {
             Event::Joins(id) => self.joins(&id),
-            // What frameworks want changes with the time alone.
+            // Demand also changes with time alone, so wake up every second.
             Event::Wake => self.at(Duration::from_secs(1), Event::Wake),
             Event::Ends(agent, grant) => {
                 if let Some(unused) = self.unused.get_mut(&agent) {
@@ -175,7 +175,7 @@ impl Play {
         }
         for (id, framework) in &mut self.frameworks {
             let wanted = framework.manner.tasks_wanted(self.now);
-            // Offers on their way are part of it already.
+            // Outstanding offers already count towards the stated demand.
             let here = framework.manner.arrives.as_nanos() <= self.now.as_nanos().into();
             if here && framework.stated != Some(wanted) && framework.in_hand == 0 {
                 framework.stated = Some(wanted);
@@ -210,7 +210,7 @@ impl Play {
             return;
         };
         framework.in_hand = framework.in_hand.saturating_sub(1);
-        // What was offered is no longer demanded.
+        // The offer consumed part of the demand, so it must be stated again.
         framework.stated = None;
         let on_rack = self.rack.contains(&offer.agent);
         let mut left = offer.resources.clone();
@@ -241,7 +241,7 @@ impl Play {
         }
     }
 
-    /// Whoever waits no more has waited until now.
+    /// Updates each framework's longest wait. A wait that has ended lasted until now.
     fn note_waits(&mut self) {
         let (unused, rack, now) = (&self.unused, &self.rack, self.now);
         for framework in self.frameworks.values_mut() {
@@ -256,7 +256,7 @@ impl Play {
         }
     }
 
-    /// The part of the fuller resource that tasks use.
+    /// The utilization of the most used resource, as a fraction.
     pub(super) fn used(&self) -> f64 {
         let machine = manners::machine();
         let machines = u32::try_from(self.unused.len()).map_or(0.0, f64::from);

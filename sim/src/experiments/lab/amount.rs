@@ -1,4 +1,4 @@
-//! Times, counts and random amounts as a scenario file writes them.
+//! Durations, counts and distributions in scenario files.
 
 use std::fmt;
 use std::time::Duration;
@@ -109,9 +109,9 @@ impl fmt::Display for Number {
     }
 }
 
-/// What a [`Distribution`] is over.
+/// A quantity that a [`Distribution`] can sample.
 pub trait Amount: Copy + PartialOrd + fmt::Display {
-    /// In seconds, or as it is.
+    /// The value in seconds for a duration, otherwise the number itself.
     fn value(self) -> f64;
 }
 
@@ -127,32 +127,32 @@ impl Amount for Number {
     }
 }
 
-/// How amounts are drawn; never negative.
+/// A probability distribution of non-negative amounts.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Distribution<T> {
-    /// Always this.
+    /// A constant.
     Fixed(T),
     /// Exponential with this mean.
     Exponential(T),
     /// Pareto: heavy-tailed, no mean when `index` ≤ 1.
     Pareto {
-        /// The least value.
+        /// The minimum value.
         minimum: T,
         /// The tail index; the smaller, the heavier.
         index: f64,
-        /// Values above are cut to it.
+        /// Larger values are clamped to this.
         maximum: Option<T>,
     },
     /// Lognormal.
     Lognormal {
-        /// Half of the values lie below.
+        /// The median value.
         median: T,
         /// The standard deviation of the logarithm.
         sigma: f64,
     },
-    /// An empirical table of `[part, value]`: this part of all values is no larger than the
-    /// value. Between two rows it is linear; below the first and above the last the value stays.
+    /// An empirical table of `[quantile, value]` rows. Values are interpolated linearly between
+    /// rows, and constant below the first and above the last.
     Quantiles(Vec<(f64, T)>),
 }
 
@@ -175,7 +175,7 @@ impl<T: Amount> Distribution<T> {
         }
     }
 
-    /// What makes no sense in it, in words; both values of a wrong relation.
+    /// Validates the parameters. An error about a relation names both values.
     pub(super) fn check(&self) -> Result<(), DistributionError> {
         let positive = |name: &'static str, value: f64| {
             if value > 0.0 && value.is_finite() {

@@ -1,4 +1,4 @@
-//! A scenario file: what it may say, and what is refused.
+//! The format of a scenario file, and its validation.
 
 use std::collections::BTreeSet;
 
@@ -11,38 +11,39 @@ use super::workload::{Preset, TracedJob};
 
 /// More agents than this do not fit in memory beside their tasks.
 const AGENTS_MAX: usize = 100_000;
-/// As many frameworks as Mesos' own allocator benchmark has, and some more.
+/// Somewhat more frameworks than Mesos' own allocator benchmark uses.
 const FRAMEWORKS_MAX: usize = 10_000;
 
 /// An experiment, as its TOML file describes it.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LabScenario {
-    /// What every random choice follows from; the command line may name another.
+    /// The root seed of all random choices. The command line may override it.
     #[serde(default = "one")]
     pub seed: u64,
     /// How long jobs arrive.
     pub time: Span,
-    /// How long the report looks on afterwards, until every job is done; twice `time` when absent.
+    /// How long the run may continue afterwards for jobs to finish. Defaults to twice `time`.
     pub patience: Option<Span>,
-    /// How often the cluster is looked at; a 200th of `time` when absent.
+    /// The interval at which the cluster is sampled. Defaults to a 200th of `time`.
     pub sample: Option<Span>,
-    /// How often it is looked whether somebody waits although there is room; never when absent.
+    /// The interval at which frameworks are checked for waiting although there is room. Disabled by
+    /// default.
     pub starvation_sample: Option<Span>,
-    /// The allocation module, by its name.
+    /// The name of the allocation module.
     #[serde(default = "drf")]
     pub allocator: String,
     /// Its configuration, as `allot master --allocator-config` takes it.
     #[serde(default)]
     pub allocator_config: serde_json::Value,
-    /// How long an offer stands; the master's default when absent.
+    /// The offer timeout. Defaults to the master's default.
     pub offer_timeout: Option<Span>,
     /// The machines.
     pub agents: Vec<AgentGroup>,
-    /// Roles that are not as every role is.
+    /// Roles with non-default settings.
     #[serde(default)]
     pub roles: Vec<RoleSettings>,
-    /// Who uses the machines.
+    /// The frameworks that use the machines.
     pub frameworks: Vec<FrameworkGroup>,
 }
 
@@ -50,38 +51,38 @@ pub struct LabScenario {
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AgentGroup {
-    /// How many.
+    /// The number of machines.
     #[serde(default = "one_machine")]
     pub count: usize,
-    /// What each has, as `cpus:4;mem:16384`.
+    /// The resources of each machine, such as `cpus:4;mem:16384`.
     #[serde(deserialize_with = "resources")]
     pub resources: Resources,
 }
 
-/// How a role is set.
+/// The settings of a role.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RoleSettings {
-    /// Its name.
+    /// The role's name.
     pub name: String,
-    /// Its shares count `1 / weight`.
+    /// The role's weight. Its shares are scaled by `1 / weight`.
     #[serde(default = "weight_one")]
     pub weight: f64,
-    /// It never holds more than this.
+    /// The role's quota limit.
     #[serde(default, deserialize_with = "some_resources")]
     pub limit: Option<Resources>,
-    /// This much is kept for it.
+    /// The role's quota guarantee.
     #[serde(default, deserialize_with = "some_resources")]
     pub guarantee: Option<Resources>,
 }
 
-/// How a framework behaves towards offers.
+/// How a framework responds to offers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Policy {
     /// Uses what fits its tasks and declines the rest.
     Greedy,
-    /// Takes only offers of a certain size.
+    /// Accepts only offers of a minimum size.
     Picky,
     /// Greedy, with jobs that come in bursts.
     Bursty,
@@ -93,36 +94,36 @@ pub enum Policy {
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FrameworkGroup {
-    /// Its name in the report; each framework's name adds a number.
+    /// The group's name in the report. Each framework's name appends a number to it.
     pub name: String,
-    /// How many.
+    /// The number of frameworks.
     #[serde(default = "one_machine")]
     pub count: usize,
-    /// The number of the first one.
+    /// The number of the first framework.
     #[serde(skip, default = "one_machine")]
     pub(super) first: usize,
-    /// Their role; the group's name when absent.
+    /// The frameworks' role. Defaults to the group's name.
     pub role: Option<String>,
-    /// How they behave.
+    /// How the frameworks respond to offers.
     #[serde(default = "greedy")]
     pub policy: Policy,
-    /// Picky: the least that an offer must hold.
+    /// Picky: the minimum resources that an offer must contain.
     #[serde(default, deserialize_with = "some_resources")]
     pub at_least: Option<Resources>,
-    /// Bursty: how long a burst is.
+    /// Bursty: the duration of a burst.
     pub burst: Option<Span>,
-    /// Bursty: how long the pause after it is.
+    /// Bursty: the duration of the pause after a burst.
     pub pause: Option<Span>,
-    /// Idle: keeps offers until the master takes them back, rather than declining them.
+    /// Idle: holds offers until the master rescinds them, instead of declining them.
     #[serde(default)]
     pub holds_offers: bool,
-    /// For how long what it declines is not offered again; Mesos' 5 s when absent.
+    /// How long declined resources are filtered. Defaults to Mesos' 5 s.
     pub refuse_for: Option<Span>,
-    /// A load that is known by name.
+    /// A predefined workload.
     pub workload: Option<Preset>,
     /// A file of jobs: CSV with the columns `submit_s,tasks,duration_s,cpus,mem_mib`.
     pub trace: Option<String>,
-    /// What one task needs.
+    /// The resources of one task.
     #[serde(default, deserialize_with = "some_resources")]
     pub task: Option<Resources>,
     /// The time between two jobs of one framework.
@@ -131,23 +132,23 @@ pub struct FrameworkGroup {
     pub tasks: Option<Distribution<Number>>,
     /// How long a task runs.
     pub duration: Option<Distribution<Span>>,
-    /// The jobs of `trace`, once it is read.
+    /// The jobs of `trace`, once it has been read.
     #[serde(skip)]
     pub traced: Vec<TracedJob>,
 }
 
-/// What is wrong with a scenario file.
+/// An error in a scenario file.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum ScenarioError {
-    /// It is no TOML, or a key or value is none that a scenario has.
+    /// The file is not valid TOML, or has an unknown key or value.
     #[error("{0}")]
     Syntax(String),
-    /// It reads well and makes no sense.
+    /// The file parses but is inconsistent.
     #[error("{place}: {problem}")]
     Nonsense {
-        /// Which part of it.
+        /// The part of the scenario that is invalid.
         place: String,
-        /// With both sides of the comparison.
+        /// The problem, with both sides of the comparison.
         problem: String,
     },
 }
@@ -160,10 +161,10 @@ fn nonsense(place: impl Into<String>, problem: impl Into<String>) -> ScenarioErr
 }
 
 impl LabScenario {
-    /// Reads a scenario file; `read` fetches the trace files that it names.
+    /// Parses a scenario file. `read` loads the trace files that it names.
     ///
     /// # Errors
-    /// With the place and both values of what does not go together.
+    /// Fails with the location of the problem and the conflicting values.
     pub fn parse<E: std::fmt::Display>(
         text: &str,
         read: impl Fn(&str) -> Result<String, E>,
@@ -182,17 +183,17 @@ impl LabScenario {
         Ok(scenario)
     }
 
-    /// Machines in all.
+    /// The total number of machines.
     pub fn n_agents(&self) -> usize {
         self.agents.iter().map(|group| group.count).sum()
     }
 
-    /// Frameworks in all.
+    /// The total number of frameworks.
     pub fn n_frameworks(&self) -> usize {
         self.frameworks.iter().map(|group| group.count).sum()
     }
 
-    /// How often the cluster is looked at.
+    /// The interval at which the cluster is sampled.
     pub(super) fn sample(&self) -> std::time::Duration {
         self.sample.map_or(self.time.0 / 200, |sample| sample.0)
     }
@@ -273,7 +274,7 @@ fn bounded(what: &str, count: usize, most: usize) -> Result<(), ScenarioError> {
 }
 
 impl FrameworkGroup {
-    /// The name of their role.
+    /// The name of the group's role.
     pub fn role(&self) -> &str {
         self.role.as_deref().unwrap_or(&self.name)
     }
@@ -376,7 +377,7 @@ impl FrameworkGroup {
         of("task", self.task.as_ref().map(check_task))
     }
 
-    /// What single tasks of this group ask.
+    /// The resources that individual tasks of this group request.
     fn load_needs(&self) -> Vec<Resources> {
         let traced = self.traced.iter().map(|job| job.needs.clone());
         let preset = self.workload.map(Preset::needs);

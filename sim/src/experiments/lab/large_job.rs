@@ -1,5 +1,5 @@
-//! A large job of the batch queue among small tasks of others, through the whole master: does it
-//! get an agent of its own?
+//! Tests, through the whole master, that a large batch job gets an agent to itself among other
+//! frameworks' small tasks.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::module::Module;
 use crate::trace::TraceDepth;
 use crate::world::{Seat, Setup, World};
 
-/// More than there is, in tasks of one core and a minute.
+/// Demand that exceeds the capacity, in tasks of one core and one minute.
 const CROWD: &str = r#"
 time = "1h"
 [[agents]]
@@ -31,8 +31,7 @@ tasks = { fixed = 33 }
 duration = { exponential = "1m" }
 "#;
 
-/// How many jobs were launched after so long, when one of eight cores is submitted after five
-/// minutes.
+/// The number of jobs launched by `after`, when an eight-core job is submitted at five minutes.
 fn jobs_launched(after: Duration, settings: &Value) -> u64 {
     let scenario = LabScenario::parse(CROWD, |_| Err("no file".to_owned()));
     let scenario = scenario.expect("it is a scenario");
@@ -72,7 +71,7 @@ fn jobs_launched(after: Duration, settings: &Value) -> u64 {
 fn a_job_that_needs_a_whole_agent_gets_a_hole_among_small_tasks() {
     let ten_minutes_later = Duration::from_secs(900);
     assert_eq!(jobs_launched(ten_minutes_later, &Value::Null), 1);
-    // Without holes it waits for all of an agent's tasks to end at once.
+    // Without holes, the job waits for all of an agent's tasks to end at once.
     let no_holes = json!({ "holes_per_role": 0 });
     assert_eq!(jobs_launched(ten_minutes_later, &no_holes), 0);
 }

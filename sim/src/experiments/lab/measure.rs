@@ -1,4 +1,4 @@
-//! Looking at a running experiment, and summing up.
+//! Samples a running experiment and summarizes the results.
 
 use allotment_allocator::Allocator;
 use allotment_types::{Resources, Role, Timestamp};
@@ -11,7 +11,7 @@ use super::starved::Starved;
 use super::tenant::Tenant;
 use crate::world::World;
 
-/// What one role adds up to.
+/// The accumulated statistics of one role.
 #[derive(Debug)]
 struct RoleSum {
     role: Role,
@@ -21,13 +21,13 @@ struct RoleSum {
     offered_unused: Mean,
 }
 
-/// What was seen so far.
+/// The statistics accumulated so far.
 #[derive(Debug)]
 pub(super) struct Measure<'a> {
     scenario: &'a LabScenario,
-    /// Which group each framework is of.
+    /// The group index of each framework.
     groups: Vec<usize>,
-    /// Which role each group is in.
+    /// The role index of each group.
     group_roles: Vec<usize>,
     roles: Vec<RoleSum>,
     total: Resources,
@@ -39,7 +39,7 @@ pub(super) struct Measure<'a> {
 }
 
 impl<'a> Measure<'a> {
-    /// `groups`: which group each framework of the world is of, in their order.
+    /// `groups` holds the group index of each of the world's frameworks, in order.
     pub(super) fn new(scenario: &'a LabScenario, groups: Vec<usize>) -> Self {
         let mut roles: Vec<RoleSum> = Vec::new();
         let mut group_roles = Vec::new();
@@ -84,11 +84,11 @@ impl<'a> Measure<'a> {
         self.group_roles.get(*self.groups.get(framework)?).copied()
     }
 
-    /// Looks at the cluster as it is now.
+    /// Samples the current state of the cluster.
     pub(super) fn look(&mut self, world: &World) {
         let mut used = vec![Resources::EMPTY; self.roles.len()];
         let mut waiting = vec![0; self.roles.len()];
-        // Per role, the shares of its frameworks that wait.
+        // Per role, the shares of its waiting frameworks.
         let mut shares: Vec<Vec<f64>> = vec![Vec::new(); self.roles.len()];
         for (i, tenant) in world.tenants().enumerate() {
             let Some(role) = self.role_of(i) else {
@@ -145,7 +145,7 @@ impl<'a> Measure<'a> {
         }
     }
 
-    /// Sums up.
+    /// Builds the final report.
     pub(super) fn report(self, seed: u64, world: &World, starved: &Starved) -> LabReport {
         let now = world.now();
         let groups = self.scenario.frameworks.iter().enumerate();
@@ -212,7 +212,7 @@ impl<'a> Measure<'a> {
     }
 }
 
-/// The use of one resource.
+/// The utilization statistics of one resource.
 #[derive(Debug, Default)]
 struct Use {
     all: Mean,
@@ -262,7 +262,7 @@ fn part(of: f64, total: f64) -> f64 {
     if total > 0.0 { of / total } else { 0.0 }
 }
 
-/// The largest part of the total that is used of any scalar.
+/// The dominant share: the largest used fraction of any scalar resource.
 fn dominant(used: &Resources, total: &Resources) -> f64 {
     let parts = used.scalars();
     parts
@@ -270,7 +270,7 @@ fn dominant(used: &Resources, total: &Resources) -> f64 {
         .fold(0.0, f64::max)
 }
 
-/// `None` when nobody has anything.
+/// Jain's fairness index, or `None` if all shares are zero.
 fn jain(shares: &[f64]) -> Option<f64> {
     let (mut n, mut sum, mut squares) = (0.0, 0.0, 0.0);
     for share in shares {

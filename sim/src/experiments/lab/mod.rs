@@ -1,11 +1,11 @@
-//! The laboratory: what would a cluster do? Real master, real allocation module, virtual time.
+//! What-if experiments with the real master and the real allocation module, on virtual time.
 //!
-//! A scenario file ([`LabScenario`]) names machines, roles, frameworks and their load; [`run`]
-//! plays it without faults and reports utilisation, waiting times and fairness ([`LabReport`]).
-//! Agents follow the protocol by the letter and their tasks are nothing but durations.
+//! A scenario file ([`LabScenario`]) describes machines, roles, frameworks and their load. [`run`]
+//! simulates it without faults and reports utilisation, waiting times and fairness ([`LabReport`]).
+//! Agents are minimal protocol models, and their tasks are only durations.
 //!
-//! Not here: faults (see [`crate::run_seed`]), images, disks and networks; a task that is launched
-//! runs for the time it was drawn and holds exactly what it asked for.
+//! Faults (see [`crate::run_seed`]), images, disks and networks are not modelled. A launched task
+//! runs for its sampled duration and holds exactly what it requested.
 
 mod amount;
 mod file;
@@ -46,7 +46,7 @@ use measure::Measure;
 use starved::Starved;
 use workload::Workload;
 
-/// How far an experiment is.
+/// The progress of an experiment.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Progress {
     /// The virtual time.
@@ -55,12 +55,11 @@ pub struct Progress {
     pub time: Duration,
 }
 
-/// Plays a scenario; the same seed gives the same report. `told` hears of the progress now and
-/// then.
+/// Runs a scenario. The same seed gives the same report. The callback receives periodic progress.
 ///
 /// # Errors
-/// A sentence when the allocation module is not known or cannot do what is asked of it, or when
-/// the simulated cluster broke an invariant, which would be a bug.
+/// Fails with a message if the allocation module is unknown or lacks a required feature, or if the
+/// simulated cluster violated an invariant, which would be a bug.
 pub fn run(
     scenario: &LabScenario,
     seed: u64,
@@ -94,7 +93,7 @@ pub fn run_in_memory(
     )?)?)
 }
 
-/// Plays a scenario to its end.
+/// Runs a scenario to its end.
 fn play(
     scenario: &LabScenario,
     seed: u64,

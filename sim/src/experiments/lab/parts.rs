@@ -1,33 +1,34 @@
-//! Is anybody worse off on a shared cluster than on a part of it that is its own?
+//! Tests whether any framework is worse off on a shared cluster than on its own static partition.
 //!
-//! Each framework of a scenario is played alone on its part of the machines, with the same jobs,
-//! and compared with how it fares beside the others on all of them (Mesos, NSDI 2011, section 6.1).
+//! Each framework of a scenario runs alone on its partition of the machines, with the same jobs.
+//! The result is compared with running beside the others on all machines (Mesos, NSDI 2011, section
+//! 6.1).
 
 use super::tenant::JobTimes;
 use super::{LabScenario, Tenant, play};
 use crate::error::SimulationError;
 
-/// Job sizes of the paper, by the most tasks.
+/// The paper's job size classes, by maximum number of tasks.
 const SIZES: [usize; 6] = [2, 20, 150, 300, 500, usize::MAX];
 
-/// How jobs of one size fared.
+/// The results for one job size class.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct SizeReport {
-    /// They have no more tasks than this.
+    /// The maximum number of tasks in the class.
     pub tasks_max: usize,
-    /// How many there were, of all frameworks.
+    /// The number of jobs across all frameworks.
     pub jobs: usize,
-    /// The mean time from submission to end, alone on a part, in seconds.
+    /// The mean time from submission to completion on a dedicated partition, in seconds.
     pub alone: f64,
-    /// The same on the shared cluster.
+    /// The same mean on the shared cluster.
     pub shared: f64,
 }
 
-/// Plays the scenario, whose only group of frameworks has several, once shared and once in equal
-/// parts. Jobs that do not end count for neither.
+/// Runs a scenario with a single group of several frameworks, once shared and once in equal
+/// partitions. Unfinished jobs are excluded from both.
 ///
 /// # Errors
-/// A sentence when the machines cannot be divided, or from the simulated cluster.
+/// Fails with a message if the machines cannot be divided evenly, or if the simulation fails.
 pub fn compare_with_parts(
     scenario: &LabScenario,
     seed: u64,

@@ -1,13 +1,13 @@
-//! The report as a picture: utilisation above, dominant shares per role below.
+//! Plots the report: utilisation above, dominant shares per role below.
 
 use super::super::chart::{GAP, LEFT, PANEL, Panel, TOP, WIDTH, heading, key, open};
 use super::report::{LabReport, Moment};
 
-/// One colour per role; the roles after them share the last.
+/// One colour per role. Any further roles share the last colour.
 const COLOURS: [&str; 8] = [
     "#1b6ca8", "#d1495b", "#2e933c", "#e0a100", "#7b4fa0", "#00838f", "#8d5524", "#888888",
 ];
-/// Where the axis of shares may end, in percent; a quarter of each is a whole number.
+/// The possible maxima of the share axis, in percent. A quarter of each is a whole number.
 const SCALES: [f64; 5] = [8.0, 20.0, 40.0, 60.0, 100.0];
 const CPUS: &str = "#1b6ca8";
 const MEM: &str = "#d1495b";
@@ -88,7 +88,7 @@ fn shares(svg: &mut String, report: &LabReport, (unit, scale): (&str, f64), x: (
     }
 }
 
-/// A round distance between ticks, about eight of them.
+/// A round tick interval that gives about eight ticks.
 fn step(max: f64) -> f64 {
     let rough = max / 8.0;
     let power = 10.0_f64.powf(rough.log10().floor());

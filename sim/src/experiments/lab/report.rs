@@ -1,19 +1,19 @@
-//! What an experiment shows.
+//! The results of an experiment.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-/// How a scenario went. Shares and utilisations are parts of 1, times are seconds.
+/// The results of a scenario. Shares and utilisations are fractions of 1, and times are in seconds.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct LabReport {
     /// The root seed.
     pub seed: u64,
     /// The allocation module.
     pub allocator: String,
-    /// Machines.
+    /// The number of machines.
     pub agents: usize,
-    /// Frameworks.
+    /// The number of frameworks.
     pub frameworks: usize,
     /// How long jobs arrived.
     pub time: f64,
@@ -23,52 +23,52 @@ pub struct LabReport {
     pub steps: u64,
     /// How much of the cluster tasks used.
     pub utilisation: Vec<ResourceReport>,
-    /// Per kind of framework.
+    /// The results of each framework group.
     pub groups: Vec<GroupReport>,
-    /// Per role.
+    /// The results of each role.
     pub roles: Vec<RoleReport>,
-    /// Among those who waited for more.
+    /// Fairness among the roles and frameworks with waiting tasks.
     pub fairness: Fairness,
     /// The cluster over time.
     pub moments: Vec<Moment>,
 }
 
-/// The use of one resource while jobs arrived.
+/// The utilisation of one resource while jobs arrived.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct ResourceReport {
     /// `cpus` or `mem`.
     pub resource: String,
-    /// The mean part in use.
+    /// The mean fraction in use.
     pub mean: f64,
-    /// The mean over moments when tasks waited; 0 when none ever did.
+    /// The mean over the samples in which tasks waited, or 0 if there were none.
     pub mean_while_waiting: f64,
-    /// The most.
+    /// The peak fraction in use.
     pub peak: f64,
 }
 
-/// Of ascending values.
+/// Percentiles of a set of values.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
 pub struct Percentiles {
-    /// Half are no larger.
+    /// The median.
     pub p50: f64,
-    /// 90 of 100 are no larger.
+    /// The 90th percentile.
     pub p90: f64,
-    /// 99 of 100 are no larger.
+    /// The 99th percentile.
     pub p99: f64,
-    /// The largest.
+    /// The maximum.
     pub max: f64,
 }
 
-/// The frameworks of one group together.
+/// The combined results of the frameworks in one group.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct GroupReport {
-    /// As the scenario names it.
+    /// The group's name in the scenario.
     pub name: String,
-    /// Their role.
+    /// The group's role.
     pub role: String,
-    /// How many.
+    /// The number of frameworks.
     pub frameworks: usize,
-    /// Jobs that came.
+    /// The number of submitted jobs.
     pub jobs: usize,
     /// Jobs whose every task finished.
     pub jobs_done: usize,
@@ -76,67 +76,69 @@ pub struct GroupReport {
     pub tasks_run: usize,
     /// Tasks that still waited at the end.
     pub tasks_waiting: usize,
-    /// From the submission of its job to a task's running.
+    /// The time from a job's submission until a task runs.
     pub wait: Percentiles,
-    /// From a job's submission to the end of its last task.
+    /// The time from a job's submission to the end of its last task.
     pub job: Percentiles,
-    /// The longest that any task waited, those still waiting counted.
+    /// The longest wait of any task, including those still waiting.
     pub longest_wait: f64,
-    /// The longest that any of them starved: had a task waiting that would have fitted into what
-    /// no task used on some machine. Absent unless the scenario asks for it.
+    /// The longest time that a framework had a waiting task that fitted into the unused resources
+    /// of some machine. Absent unless the scenario enables it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub longest_starved: Option<f64>,
 }
 
-/// One role while jobs arrived.
+/// The results of one role while jobs arrived.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct RoleReport {
-    /// Its name.
+    /// The role's name.
     pub name: String,
-    /// Its weight.
+    /// The role's weight.
     pub weight: f64,
-    /// The mean dominant share of what its tasks used.
+    /// The mean dominant share used by its tasks.
     pub share_mean: f64,
-    /// The mean over the moments when its tasks waited for more; absent when none ever did.
+    /// The mean over the samples in which it had waiting tasks. Absent if there were none.
     pub share_while_waiting: Option<f64>,
-    /// The largest.
+    /// The peak dominant share.
     pub share_peak: f64,
-    /// The mean dominant share of what was offered to it and not used.
+    /// The mean dominant share that was offered to the role and not used.
     pub offered_unused: f64,
 }
 
 /// Jain's index over dominant shares divided by weights: 1 when all are equal, `1/n` when one has
-/// everything (Jain, Chiu, Hawe 1984). Only those who wait for more count: who has all it wants
-/// has no share to be equal.
+/// everything (Jain, Chiu, Hawe 1984).
+///
+/// Only roles and frameworks with waiting tasks count, since a satisfied one has no claim to an
+/// equal share.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
 pub struct Fairness {
-    /// The mean over moments when at least two roles waited; absent when there were none.
+    /// The mean over the samples in which at least two roles waited. Absent if there were none.
     pub roles_mean: Option<f64>,
-    /// The least of them.
+    /// The minimum over those samples.
     pub roles_least: Option<f64>,
-    /// The mean over moments and roles when at least two frameworks of one role waited.
+    /// The mean over the samples and roles in which at least two frameworks of one role waited.
     pub frameworks_mean: Option<f64>,
-    /// The least of them.
+    /// The minimum over those samples and roles.
     pub frameworks_least: Option<f64>,
 }
 
-/// The cluster at one moment.
+/// One sample of the cluster.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Moment {
-    /// Since the beginning.
+    /// The time since the start.
     pub at: f64,
-    /// The part of all cpus in use.
+    /// The fraction of all cpus in use.
     pub cpus: f64,
-    /// The part of all memory in use.
+    /// The fraction of all memory in use.
     pub mem: f64,
-    /// Tasks that wait.
+    /// The number of waiting tasks.
     pub waiting: usize,
     /// The dominant share per role.
     pub shares: BTreeMap<String, f64>,
 }
 
 impl LabReport {
-    /// The numbers for people.
+    /// The report as a human-readable table.
     pub fn table(&self) -> String {
         super::table::table(self)
     }

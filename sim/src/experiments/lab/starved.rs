@@ -1,8 +1,8 @@
-//! Who waited although there was room: a framework *starves* while one of its tasks would fit
-//! into what no task uses on some machine, be it free, offered to somebody else or kept for them.
+//! Measures starvation. A framework *starves* while one of its tasks would fit into the unused
+//! resources of some machine, whether free, offered to another framework or held for one.
 //!
-//! A framework that starves for seconds waits for answers or for its own filters to end; for
-//! minutes, because others are preferred beyond reason.
+//! Starvation of seconds comes from waiting for offer responses or for the framework's own filters
+//! to expire. Starvation of minutes means that others are unreasonably preferred.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use allotment_types::{AgentId, Resources, Timestamp};
 
 use crate::world::World;
 
-/// What was seen so far, framework by framework.
+/// The starvation observed so far, per framework.
 #[derive(Debug, Default)]
 pub(super) struct Starved {
     frameworks: Vec<Starving>,
@@ -24,7 +24,7 @@ struct Starving {
 }
 
 impl Starved {
-    /// Looks at everybody as they are now.
+    /// Samples the current state of all frameworks.
     pub(super) fn look(&mut self, world: &World) {
         let now = world.now();
         let mut unused: BTreeMap<AgentId, Resources> = world.machines().collect();

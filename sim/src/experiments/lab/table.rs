@@ -1,10 +1,10 @@
-//! The report for people.
+//! Formats the report as a human-readable table.
 
 use std::fmt::Write as _;
 
 use super::report::LabReport;
 
-/// More roles than this are named in JSON and YAML alone.
+/// Roles beyond this number appear only in JSON and YAML.
 const ROLES_SHOWN: usize = 20;
 
 pub(super) fn table(report: &LabReport) -> String {
@@ -85,7 +85,7 @@ fn groups(text: &mut String, report: &LabReport) {
     }
 }
 
-/// Who had to wait although there was room, when the scenario asks for it.
+/// Prints the longest waits despite available resources, if the scenario enables that measurement.
 fn starved(text: &mut String, report: &LabReport) {
     let starved = report.groups.iter();
     let starved = starved.filter_map(|g| Some(format!("{} {}", g.name, time(g.longest_starved?))));

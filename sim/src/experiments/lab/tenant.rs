@@ -1,7 +1,7 @@
-//! A framework of the laboratory: jobs come in, tasks go out, by one of the policies.
+//! A framework of a scenario file. It receives jobs and launches tasks according to its policy.
 //!
-//! There are no faults here, so it neither reconciles nor keeps anything: a task that does not
-//! finish goes back to the front of its queue.
+//! Scenarios have no faults, so it neither reconciles nor persists anything. A task that does not
+//! finish returns to the front of its queue.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -13,8 +13,8 @@ use allotment_types::{AgentId, OfferId, Resources, TaskId, Timestamp};
 use super::file::{FrameworkGroup, Policy};
 use super::workload::Workload;
 
-/// How many waiting jobs an offer is tried on: enough that a large task at the head does not keep
-/// small ones behind it waiting, few enough that an offer costs little.
+/// How many waiting jobs are tried against an offer: enough that a large task at the head does not
+/// block small ones, and few enough to keep offers cheap.
 const JOBS_TRIED: usize = 32;
 
 /// Tasks of one job that wait for an offer.
@@ -36,7 +36,7 @@ struct Running {
     up: bool,
 }
 
-/// How one job went.
+/// The submission and completion times of one job.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct JobTimes {
     pub(super) submitted: Timestamp,
@@ -57,7 +57,7 @@ pub(crate) struct Tenant {
     waiting: VecDeque<Waiting>,
     n_waiting: usize,
     running: BTreeMap<TaskId, Running>,
-    /// What its tasks hold, from their launch to their end.
+    /// The resources held by its tasks, from launch to end.
     used: Resources,
     used_on: BTreeMap<AgentId, Resources>,
     jobs: Vec<JobTimes>,
@@ -88,17 +88,17 @@ impl Tenant {
         }
     }
 
-    /// Whether it subscribes without wanting offers yet.
+    /// Whether the framework subscribes with offers suppressed.
     pub(super) fn starts_suppressed(&self) -> bool {
         self.suppressed
     }
 
-    /// What its tasks hold.
+    /// The resources held by its tasks.
     pub(super) fn used(&self) -> &Resources {
         &self.used
     }
 
-    /// The same by machine.
+    /// The resources held by its tasks on each machine.
     pub(super) fn used_on(&self) -> &BTreeMap<AgentId, Resources> {
         &self.used_on
     }
@@ -124,12 +124,12 @@ impl Tenant {
         &self.waits
     }
 
-    /// Since when its oldest waiting task waits.
+    /// The submission time of its oldest waiting task.
     pub(super) fn waits_since(&self) -> Option<Timestamp> {
         self.waiting.iter().map(|job| job.since).min()
     }
 
-    /// No job is to come and none is left.
+    /// Whether all jobs have been submitted and finished.
     pub(super) fn is_done(&self) -> bool {
         self.workload.next_at().is_none() && self.waiting.is_empty() && self.running.is_empty()
     }
@@ -177,7 +177,7 @@ impl Tenant {
                         None => useless.push(offer.id.clone()),
                     }
                 }
-                // First that no more are wanted, so that none of them comes back.
+                // Suppress before declining, so that the declined resources are not offered again.
                 self.ask(&mut calls);
                 calls.extend(self.decline(useless));
             }
@@ -199,10 +199,10 @@ impl Tenant {
         calls
     }
 
-    /// All that came together and is of no use goes back in one call, as schedulers of large
-    /// clusters do it: one for each offer would be ten thousand messages.
+    /// Declines all unusable offers of a batch in one call, as schedulers of large clusters do. One
+    /// call per offer would be ten thousand messages.
     ///
-    /// Who wants no offers needs no filter against them: the next REVIVE would take it away.
+    /// A suppressed framework needs no filter, since its next REVIVE would clear it.
     fn decline(&self, offers: Vec<OfferId>) -> Option<Call> {
         let refuse_for = if self.suppressed {
             Some(Duration::ZERO)
@@ -226,7 +226,7 @@ impl Tenant {
         })
     }
 
-    /// As many tasks as fit, oldest jobs first.
+    /// Launches as many tasks as fit, oldest jobs first.
     fn fill(&mut self, offer: &Offer) -> Vec<Task> {
         let mut rest = offer.resources.clone();
         let mut tasks = Vec::new();
@@ -297,7 +297,7 @@ impl Tenant {
         }
     }
 
-    /// Asks for offers when something waits, and for none when nothing does.
+    /// Revives offers when tasks are waiting, and suppresses them otherwise.
     fn ask(&mut self, calls: &mut Vec<Call>) {
         let idle = self.waiting.is_empty() && self.policy != Policy::Idle;
         if idle != self.suppressed {

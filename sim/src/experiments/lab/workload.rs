@@ -1,4 +1,4 @@
-//! Where jobs come from: distributions, loads known by name, or a file of recorded jobs.
+//! Job sources: distributions, predefined workloads, or a trace file.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::amount::{Distribution, Number, Span};
 use super::file::{FrameworkGroup, Policy};
 use crate::rng;
 
-/// No job is larger; a draw above it is cut.
+/// The maximum number of tasks in a job. Larger samples are clamped.
 const TASKS_MAX: f64 = 100_000.0;
 
 /// The first line of a trace file.
@@ -55,14 +55,14 @@ pub(super) enum TraceRowError {
     NoResources,
 }
 
-/// A load known by name.
+/// A predefined workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Preset {
     /// Batch jobs of the Omega simulator's default generator: every 10 s a job of 100 tasks of
     /// 100 s on ⟨1 CPU, 2 GB⟩, all exponential.
     OmegaBatch,
-    /// Service jobs of the same: every 20 s a job of 10 tasks of 500 s.
+    /// Service jobs of the same generator: every 20 s a job of 10 tasks of 500 s.
     OmegaService,
     /// A day at Facebook in 2009 (SWIM): gaps and job sizes by their measured quantiles, most jobs
     /// of a single task and the largest of 58,995. Durations are not in the trace: exponential
@@ -72,7 +72,7 @@ pub enum Preset {
 }
 
 impl Preset {
-    /// What each task needs.
+    /// The resources of each task.
     pub(super) fn needs(self) -> Resources {
         Resources::cpus_mem(Fixed::units(1), Fixed::units(2048))
     }
@@ -112,20 +112,20 @@ impl Preset {
 /// One job of a trace file.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TracedJob {
-    /// When it is submitted, from the beginning.
+    /// The submission time, relative to the start.
     pub at: Duration,
-    /// How many tasks it has.
+    /// The number of tasks.
     pub tasks: usize,
-    /// How long each runs.
+    /// The duration of each task.
     pub lasts: Duration,
-    /// What each needs.
+    /// The resources of each task.
     pub needs: Resources,
 }
 
-/// Reads a trace file.
+/// Parses a trace file.
 ///
 /// # Errors
-/// With the line, what stands there and what should.
+/// Fails with the line number, the value found and the value expected.
 pub(super) fn parse_trace(text: &str) -> Result<Vec<TracedJob>, JobTraceError> {
     let mut lines = text.lines().enumerate();
     match lines.next() {
@@ -204,7 +204,7 @@ fn parse_job(line: &str) -> Result<TracedJob, TraceRowError> {
     })
 }
 
-/// One job, as a framework gets it.
+/// One job, as submitted to a framework.
 #[derive(Debug, Clone)]
 pub(super) struct Job {
     pub(super) needs: Resources,
@@ -224,17 +224,17 @@ enum Load {
     Traced(std::vec::IntoIter<TracedJob>),
 }
 
-/// The jobs of one framework, one after the other.
+/// The sequence of jobs of one framework.
 #[derive(Debug, Clone)]
 pub(super) struct Workload {
     load: Load,
     rng: Rng,
-    /// Burst and pause; the clock of arrivals stands still during pauses.
+    /// The burst and pause durations. The arrival clock is stopped during pauses.
     rhythm: Option<(Duration, Duration)>,
-    /// What the clock of arrivals shows.
+    /// The current time of the arrival clock.
     clock: Duration,
     next: Option<(Timestamp, Job)>,
-    /// From then on none.
+    /// The time from which no more jobs arrive.
     end: Timestamp,
 }
 
@@ -272,7 +272,7 @@ impl Workload {
         workload
     }
 
-    /// When the next job comes.
+    /// When the next job arrives.
     pub(super) fn next_at(&self) -> Option<Timestamp> {
         self.next.as_ref().map(|(at, _)| *at)
     }
@@ -326,7 +326,7 @@ impl Workload {
     }
 }
 
-/// In whole milliseconds and below ten years, so that no tail overflows.
+/// Rounds to whole milliseconds and caps at about ten years, so that heavy tails cannot overflow.
 fn milliseconds(seconds: f64) -> Duration {
     let bounded = seconds.clamp(0.0, 3.2e8);
     Duration::from_secs_f64((bounded * 1000.0).round() / 1000.0)
@@ -341,7 +341,7 @@ fn count(drawn: f64) -> usize {
     drawn.round().clamp(1.0, TASKS_MAX) as usize
 }
 
-/// A generator of its own for each framework of a group.
+/// A separate random generator for each framework of a group.
 pub(super) fn stream(seed: u64, group: &str, number: usize) -> Rng {
     rng::stream(seed, &format!("load-{group}-{number}"))
 }

@@ -1,12 +1,12 @@
 //! The fine-grained sharing experiment: a service, batch jobs and Spark applications on one
-//! cluster, against the same machines in three fixed parts.
+//! cluster, compared with the same machines in three static partitions.
 //!
-//! After the macrobenchmark of the Mesos paper (NSDI 2011, section 6.1), with the job shapes of
-//! the Omega simulator's default generator: exponential gaps, exponential numbers of tasks, tasks
-//! of 100 s mean on ⟨1 CPU, 2 GB⟩, machines of ⟨4 CPU, 16 GB⟩. Batch comes in bursts of ten
-//! minutes; the service follows a compressed day. Spark comes in bursts of a quarter of an hour,
-//! through the Spark framework's core. Each fits into its third on average, so that the split is a
-//! fair opponent.
+//! It follows the macrobenchmark of the Mesos paper (NSDI 2011, section 6.1), with the job shapes
+//! of the Omega simulator's default generator: exponential gaps, exponential numbers of tasks,
+//! tasks of 100 s mean on ⟨1 CPU, 2 GB⟩, machines of ⟨4 CPU, 16 GB⟩. Batch jobs arrive in bursts of
+//! ten minutes, and the service follows a compressed day. Spark applications arrive in bursts of a
+//! quarter of an hour, through the Spark framework's core. Each load fits into its third on
+//! average, so that partitioning is a fair baseline.
 
 mod plot;
 mod table;
@@ -28,41 +28,43 @@ use crate::world::{Seat, Setup, World};
 
 /// Load arrives during this time: six bursts.
 const LOAD: Duration = Duration::from_secs(2 * 3600);
-/// A burst, and the pause after it.
+/// The duration of a burst, and of the pause after it.
 const BURST: Duration = Duration::from_secs(600);
-/// Between two jobs in a burst, on average.
+/// The mean gap between two jobs in a burst.
 const GAP: Duration = Duration::from_millis(3500);
-/// Of a job at 1,000 machines; proportional to the cluster.
+/// The mean number of tasks in a job at 1,000 machines. It scales with the cluster.
 const TASKS_MEAN: f64 = 67.0;
-/// Of a task.
+/// The mean duration of a task.
 const TASK_MEAN: Duration = Duration::from_secs(100);
-/// Of the service at 1,000 machines: the middle of its day and how far it swings.
+/// The service's instance count at 1,000 machines: the daily mean and the amplitude.
 const INSTANCES: (f64, f64) = (767.0, 433.0);
-/// Of Spark: a burst and the pause before it, the mean gap between applications, and a mean task.
+/// For Spark: the duration of a burst and of the pause before it, the mean gap between
+/// applications, and the mean task duration.
 const SPARK_BURST: Duration = Duration::from_secs(900);
 const SPARK_GAP: Duration = Duration::from_secs(20);
 const SPARK_TASK_MEAN: Duration = Duration::from_secs(30);
-/// Of an application at 1,000 machines: its tasks on average, and the most executors that it wants.
+/// The size of an application at 1,000 machines: its mean number of tasks and its maximum number of
+/// executors.
 const SPARK_SIZE: (f64, f64) = (1000.0, 250.0);
-/// A day, compressed.
+/// The length of a compressed day.
 const DAY: Duration = Duration::from_secs(4800);
-/// How often the service follows its load.
+/// The interval at which the service rescales.
 const SCALING: Duration = Duration::from_secs(60);
-/// How often the cluster is looked at.
+/// The interval at which the cluster is sampled.
 const SAMPLE: Duration = Duration::from_secs(10);
 /// After this time the experiment ends even if jobs are left.
 const PATIENCE: Duration = Duration::from_secs(6 * 3600);
 const MACHINE_CPUS: u64 = 4;
 const MACHINE_MEM: u64 = 16 * 1024;
 
-/// How the frameworks fared on one way of using the machines.
+/// The results of one configuration: shared or partitioned.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Outcome {
-    /// When, and which part of all cores was in use.
+    /// The sample times, each with the fraction of all cores in use.
     pub utilisation: Vec<(Timestamp, f64)>,
-    /// The mean of it while load arrived.
+    /// The mean utilisation while load arrived.
     pub utilisation_mean: f64,
-    /// The mean of it over the moments when tasks waited for room.
+    /// The mean utilisation over the samples in which tasks waited for resources.
     pub utilisation_when_short: f64,
     /// From submission to the end of the last task, per job, ascending.
     pub job_seconds: Vec<f64>,
@@ -72,24 +74,24 @@ pub struct Outcome {
     pub jobs_unfinished: usize,
     /// When the last job was done.
     pub makespan: Timestamp,
-    /// From wanting an instance to its running, per instance, ascending.
+    /// The time from requesting an instance until it ran, per instance, ascending.
     pub scale_up_seconds: Vec<f64>,
-    /// Which part of the wanted instances did not run, over the time that load arrived.
+    /// The fraction of desired instances that were not running while load arrived.
     pub instances_missing: f64,
     /// Events that were simulated.
     pub steps: u64,
 }
 
-/// Both ways, on the same load.
+/// The results of both configurations under the same load.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SharingReport {
     /// The root seed.
     pub seed: u64,
-    /// Machines in all.
+    /// The total number of machines.
     pub agents: usize,
     /// Batch jobs submitted.
     pub jobs: usize,
-    /// Their tasks.
+    /// The tasks of those jobs.
     pub tasks: usize,
     /// Spark applications submitted.
     pub applications: usize,
@@ -111,11 +113,10 @@ impl SharingReport {
     }
 }
 
-/// Runs the experiment on `n_agents` machines, at least three. The same seed gives
-/// the same report.
+/// Runs the experiment on `n_agents` machines, at least three. The same seed gives the same report.
 ///
 /// # Errors
-/// A sentence when a simulated cluster came to a standstill, which would be a bug.
+/// Fails with a message if a simulated cluster stopped making progress, which would be a bug.
 pub fn sharing_experiment(seed: u64, n_agents: usize) -> Result<SharingReport, SimulationError> {
     let agents = n_agents.max(3);
     let scale = size(agents) / 1000.0;
@@ -183,7 +184,7 @@ fn batch_script(seed: u64, scale: f64) -> Vec<(Timestamp, Demand)> {
     let mut rng = rng::stream(seed, "sharing-batch");
     let mut script = Vec::new();
     let mut at = Duration::ZERO;
-    // The clock of arrivals runs only during bursts.
+    // The arrival clock runs only during bursts.
     while at < LOAD / 2 {
         at += rng::exponential(&mut rng, GAP);
         let bursts = at.as_nanos() / BURST.as_nanos();
@@ -270,7 +271,7 @@ fn run(
 }
 
 impl Outcome {
-    /// What the parts of one way add up to.
+    /// Combines the results of the partitions of one configuration.
     fn of(worlds: &[World], agents: usize) -> Self {
         let cores = size(agents) * size(usize::try_from(MACHINE_CPUS).unwrap_or(1));
         let mut outcome = Self {
@@ -338,7 +339,7 @@ impl Outcome {
             .map(|(_, part)| *part)
             .collect();
         outcome.utilisation_when_short = mean(&short);
-        // Parts end at different times: where not all were looked at, the sum lies.
+        // Partitions end at different times, and the sum is valid only where all were sampled.
         let ends = worlds.iter().filter_map(|w| Some(w.samples.last()?.at));
         let common = ends.min().unwrap_or(Timestamp::ZERO);
         utilisation.retain(|at, _| *at <= common);
@@ -347,7 +348,7 @@ impl Outcome {
     }
 }
 
-/// The arithmetic mean; 0 of nothing.
+/// The arithmetic mean, or 0 for no values.
 fn mean(values: &[f64]) -> f64 {
     if values.is_empty() {
         return 0.0;
@@ -355,7 +356,7 @@ fn mean(values: &[f64]) -> f64 {
     values.iter().sum::<f64>() / size(values.len())
 }
 
-/// The value that this part of the ascending values does not exceed; 0 of nothing.
+/// The quantile of ascending values, or 0 for no values.
 pub(crate) fn quantile(ascending: &[f64], part: f64) -> f64 {
     let last = ascending.len().saturating_sub(1);
     let place = count(size(last) * part).min(last);

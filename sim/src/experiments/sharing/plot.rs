@@ -1,4 +1,4 @@
-//! The experiment as a picture.
+//! Plots the experiment.
 
 use super::super::chart::{GAP, PANEL, Panel, TOP, WIDTH, heading, key, open};
 use super::{SharingReport, size};

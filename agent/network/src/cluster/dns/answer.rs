@@ -19,28 +19,28 @@ const ENDPOINTS_MAX: usize = 1000;
 /// The largest UDP response, which fits through the tunnel unfragmented.
 const DATAGRAM_MAX: u16 = 1232;
 
-/// Who asks, and how.
+/// The client of a query, and its transport.
 #[derive(Debug)]
 pub(in crate::cluster) struct Client<'a> {
     pub(in crate::cluster) protocol: Protocol,
     /// The domains of its short names, its own group's first.
     pub(in crate::cluster) search: &'a [String],
-    /// Where it reaches this host.
+    /// The address at which the client reaches this host.
     pub(in crate::cluster) gateway: Ipv4Addr,
 }
 
-/// What to do about a query.
+/// How to handle a query.
 #[derive(Debug)]
 pub(in crate::cluster) enum Decision {
     Respond(Vec<u8>),
     /// Resolve these host names, and pass their addresses to [`with_addresses`].
     Resolve(Message, Lookup),
-    /// Ask the host's name servers, and use [`failure`] if none responds.
+    /// Forward to the host's name servers, and use [`failure`] if none responds.
     Forward(Message),
     Ignore,
 }
 
-/// Host names that stand for a name, and the aliases that led to them.
+/// The host names that a name resolves to, and the aliases that led to them.
 #[derive(Debug)]
 pub(in crate::cluster) struct Lookup {
     pub(super) hosts: Vec<String>,

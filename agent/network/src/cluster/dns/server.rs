@@ -23,8 +23,8 @@ use crate::ports::Served;
 use crate::request::Protocol;
 use crate::resolver::Resolver;
 
-/// Queries that wait for a name server, and TCP connections. Further queries get SERVFAIL, so the
-/// cluster's own names are answered however slow that server is.
+/// The maximum number of queries waiting for a name server, and of TCP connections. Further queries
+/// get SERVFAIL, so the cluster's own names are answered however slow that server is.
 const WAITING_MAX: usize = 512;
 /// How long a query waits for name servers, and a TCP connection for its next query.
 const PATIENCE: Duration = Duration::from_secs(4);
@@ -32,7 +32,7 @@ const PATIENCE: Duration = Duration::from_secs(4);
 const HEAD_START: Duration = Duration::from_secs(1);
 const DATAGRAM_MAX: usize = 4096;
 
-/// What answers are made from.
+/// The data from which answers are built.
 pub(in crate::cluster) trait Source: Debug + Send + Sync + 'static {
     fn with_table(&self, read: &mut dyn FnMut(&Table));
     /// The search domains of the container with this address.
@@ -108,7 +108,7 @@ impl Responder {
                 biased;
                 Some(()) = responses.next() => {}
                 received = socket.recv_from(&mut buffer) => {
-                    // An error is about a datagram that was sent earlier.
+                    // An error here concerns a datagram that was sent earlier.
                     let Ok((length, client)) = received else { continue };
                     let query = buffer[..length].to_vec();
                     responses.push(async move {

@@ -45,8 +45,8 @@ impl Standby {
         }
     }
 
-    /// Starts the process unless it runs, which ends that of an earlier agent. Call it only after
-    /// port 53 leads to these sockets.
+    /// Starts the process unless it is running, which stops that of an earlier agent. Call it only
+    /// after port 53 is redirected to these sockets.
     pub(in crate::cluster) fn keep_running(&mut self, command: &[OsString]) -> io::Result<()> {
         let Some((program, arguments)) = command.split_first() else {
             return Ok(());
@@ -63,7 +63,7 @@ impl Standby {
             .stdin(Stdio::piped())
             .stdout(OwnedFd::from(self.udp.try_clone()?))
             .stderr(OwnedFd::from(self.tcp.try_clone()?))
-            // Ctrl-C is for the agent alone.
+            // A separate process group, so that Ctrl-C reaches only the agent.
             .process_group(0)
             .spawn()?;
         self.child = Some(child);
@@ -71,7 +71,7 @@ impl Standby {
     }
 
     pub(in crate::cluster) fn stop(mut self) {
-        // Neither may exist.
+        // The file and the process may both be missing.
         let _ = std::fs::remove_file(self.folder.join(FILE));
         if let Some(mut child) = self.child.take() {
             let _ = child.kill();
@@ -93,10 +93,10 @@ impl Source for Saved {
     }
 }
 
-/// Runs the standby DNS server for the network state in `folder`.
+/// Runs the standby DNS server for the network state in the given directory.
 ///
 /// # Errors
-/// What the system says, for example if the standard streams are not the server's sockets.
+/// An I/O error, for example if the standard streams are not the server's sockets.
 pub fn standby_main(folder: &Path) -> io::Result<()> {
     let udp = UdpSocket::from(io::stdout().as_fd().try_clone_to_owned()?);
     let tcp = TcpListener::from(io::stderr().as_fd().try_clone_to_owned()?);
@@ -116,7 +116,7 @@ pub fn standby_main(folder: &Path) -> io::Result<()> {
         while is_needed() {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
-        // For queries that are under way.
+        // Let in-flight queries finish.
         tokio::time::sleep(CHECK_INTERVAL).await;
         // A client that keeps its socket would otherwise stay with this port.
         Ok(Netfilter::default().forget_flows(*own.ip(), Some(own.port()))?)

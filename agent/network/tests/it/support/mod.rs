@@ -1,4 +1,4 @@
-//! A machine, its neighbour and containers, all of them network namespaces that a test makes.
+//! A host, its neighbour and containers, all as network namespaces that a test creates.
 //!
 //! Nothing here touches the network of the machine that runs the tests.
 
@@ -48,7 +48,7 @@ impl Namespace {
         made
     }
 
-    /// Does something inside, on a thread of its own.
+    /// Runs `work` in the namespace, on a dedicated thread.
     pub(crate) fn run<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         std::thread::scope(|scope| {
             let inside = || {
@@ -59,7 +59,7 @@ impl Namespace {
         })
     }
 
-    /// What a shell prints in there.
+    /// Runs a shell script in the namespace and returns its output.
     pub(crate) fn sh(&self, script: &str) -> String {
         let output = self.run(|| Command::new("sh").args(["-ec", script]).output().unwrap());
         let errors = String::from_utf8_lossy(&output.stderr);
@@ -67,12 +67,12 @@ impl Namespace {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// A name for `ip`.
+    /// A path by which `ip` can refer to the namespace.
     pub(crate) fn path(&self) -> String {
         format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())
     }
 
-    /// Tells everybody who comes to a port by TCP or UDP, as whom they have come.
+    /// Serves a TCP and UDP port that responds with the client's source address.
     pub(crate) fn greet(&self, port: u16) {
         self.greet_at(SocketAddr::from(([0, 0, 0, 0], port)));
     }
@@ -98,7 +98,8 @@ impl Namespace {
         });
     }
 
-    /// As whom this namespace comes to a greeter; nothing if it does not get there.
+    /// The source address that a `greet` server sees for this namespace, or `None` if it is
+    /// unreachable.
     pub(crate) fn ask(
         &self,
         protocol: Protocol,
@@ -135,7 +136,7 @@ impl Namespace {
     }
 }
 
-/// A machine that runs agents, with a neighbour on the same wire.
+/// A host that runs agents, with a neighbour on the same link.
 pub(crate) struct Site {
     pub(crate) machine: Namespace,
     pub(crate) client: Namespace,
@@ -144,7 +145,7 @@ pub(crate) struct Site {
 }
 
 impl Site {
-    /// As strict about addresses as machines are set up.
+    /// The host filters addresses as strictly as real hosts do.
     pub(crate) fn new() -> Self {
         let machine = Namespace::new();
         let client = Namespace::new();
@@ -173,7 +174,7 @@ impl Site {
         }
     }
 
-    /// Waits for something that an agent does; all its threads are on the machine.
+    /// Waits for an agent operation. All of the agent's threads are in the host's namespace.
     pub(crate) fn wait<T: Send>(&self, work: impl Future<Output = T> + Send) -> T {
         let runtime = self.runtime.as_ref().unwrap();
         self.machine.run(|| runtime.block_on(work))
@@ -185,7 +186,7 @@ impl Site {
             .unwrap()
     }
 
-    /// A container with a greeter at port 80.
+    /// A container with a `greet` server on port 80.
     pub(crate) fn container(&self, networks: &Networks, request: Request) -> Container {
         let Attached {
             namespace,
@@ -210,7 +211,7 @@ impl Site {
         names.filter(|name| name.starts_with("allot")).collect()
     }
 
-    /// Until what the kernel does by and by is done.
+    /// Waits until an asynchronous kernel operation has completed.
     pub(crate) fn until(&self, what: &str, mut done: impl FnMut() -> bool) {
         for _ in 0..200 {
             if done() {
@@ -222,7 +223,7 @@ impl Site {
     }
 }
 
-/// Of an agent that has this folder.
+/// The settings of an agent with this state directory.
 pub(crate) fn settings(folder: &Path) -> Settings {
     Settings {
         folder: folder.join("network"),

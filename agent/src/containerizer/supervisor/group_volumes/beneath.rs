@@ -13,12 +13,12 @@ use super::Owner;
 /// The kernel gives up on a link with `..` if anything on the host is renamed or mounted meanwhile.
 const ATTEMPTS: usize = 64;
 
-/// What is created where a path is missing.
+/// How to create a path that is missing.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Missing {
-    /// Otherwise its last part is an empty file.
+    /// Whether the last component is a directory. Otherwise it is an empty file.
     pub(super) is_directory: bool,
-    /// Of directories.
+    /// The mode of new directories.
     pub(super) mode: u32,
     pub(super) owner: Owner,
 }

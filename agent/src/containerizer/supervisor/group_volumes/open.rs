@@ -21,7 +21,7 @@ use crate::core::Launch;
 use crate::core::confinement::{Source, Volume};
 use crate::core::shared::{Contents, Shared, SharedPart};
 
-/// What the launcher gets with the order for a container.
+/// The descriptors that are sent to the launcher with a container's launch request.
 #[derive(Debug, Default)]
 pub(in super::super) struct Opened {
     /// One for each shared mount, in the order of the container's volumes. Each is a detached
@@ -31,7 +31,7 @@ pub(in super::super) struct Opened {
     pub(in super::super) ipc: Option<[OwnedFd; 2]>,
 }
 
-/// One container's turn with its group's volumes.
+/// The state for opening one container's volumes while its group is locked.
 struct Opening<'a> {
     group: &'a Group,
     state: &'a mut State,
@@ -43,10 +43,11 @@ struct Opening<'a> {
 }
 
 impl Group {
-    /// `user` is the container's main user, and `working_dir` where it starts in its image.
+    /// Opens a container's shared volumes. `user` is its main user, and `working_dir` its working
+    /// directory in its image.
     ///
     /// # Errors
-    /// A sentence.
+    /// A message with the cause.
     pub(in super::super) fn open(
         &self,
         launch: &Launch,
@@ -256,7 +257,8 @@ fn make_mount_points(
                 mode: 0o755,
                 owner,
             };
-            // A link may lead to a place that exists in the container. If not, its init fails.
+            // A symlink may lead to a path that exists only in the container. If it does not, the
+            // init fails.
             let _ = open_or_create(source.as_fd(), inside, missing);
         }
     }

@@ -20,7 +20,7 @@ use crate::core::ContainerId;
 /// On the volume's directory: the last `fs_group` that got its files. Containers cannot change it.
 const APPLIED: &str = "trusted.allot.fs_group";
 
-/// Who uses a volume.
+/// The container and user that claim a volume.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Claimant<'a> {
     pub(super) container: &'a ContainerId,
@@ -72,7 +72,7 @@ fn has_group(volume: &Path, fs_group: u32, host_gid: u32) -> io::Result<bool> {
     }
 }
 
-/// Follows no symbolic link.
+/// Gives a group ownership of and access to all files. Follows no symbolic link.
 fn give_to_group(volume: &Path, gid: u32) -> io::Result<()> {
     walk(volume, |file, found| {
         let added = match FileType::from_raw_mode(found.st_mode) {

@@ -109,8 +109,8 @@ fn make_directory(path: &Path, owner: (u32, u32)) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes `copy` a file or directory with what the volume has at `sub_path` now. Hard links keep it
-/// when the files are replaced.
+/// Makes `copy` a file or directory with the volume's current contents at `sub_path`. Hard links
+/// preserve them when the files are replaced.
 pub(super) fn snapshot(volume: &Path, sub_path: &str, copy: &Path, owner: Owner) -> io::Result<()> {
     let owner = (owner.uid, owner.gid);
     let sub_path = Path::new(sub_path);
@@ -127,7 +127,7 @@ pub(super) fn snapshot(volume: &Path, sub_path: &str, copy: &Path, owner: Owner)
     })
 }
 
-/// What all volumes in a directory hold, except for one.
+/// The total size of all volumes in a directory, except for one.
 pub(super) fn size_of_others(all: &Path, except: &str) -> Result<Size, VolumeFilesReplaceError> {
     let mut size = Size::default();
     for volume in directories_in(all) {

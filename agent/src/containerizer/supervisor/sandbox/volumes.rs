@@ -1,8 +1,8 @@
 //! Creates and destroys the directories of persistent volumes.
 //!
-//! The root of a MOUNT disk is the operator's: it is emptied, never removed. While it may hold a
-//! volume's files, `meta/disks/ROOT/in-use` says so. Without that file, what is there is foreign
-//! data, and the agent does not start.
+//! The root of a MOUNT disk belongs to the operator: it is emptied, never removed. While it may
+//! hold a volume's files, the marker `meta/disks/ROOT/in-use` exists. Without the marker, any files
+//! there are foreign data, and the agent does not start.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -17,14 +17,15 @@ use crate::core::volumes::is_mount_root;
 /// Belongs to the file system.
 pub(in super::super) const LOST_AND_FOUND: &str = "lost+found";
 
-/// Makes an empty directory for a volume; what lies there was left by one that is gone.
+/// Creates an empty directory for a volume. Any files there were left by a destroyed volume and are
+/// deleted.
 pub(crate) fn make_volume(work_dir: &Path, folder: &str) -> io::Result<()> {
     // A move seals its destination before the volume is created.
     delete_files(work_dir, folder)?;
     prepare(work_dir, &work_dir.join(folder))
 }
 
-/// Makes sure that a volume's directory is there and known, whatever a crash interrupted.
+/// Ensures that a volume's directory and marker exist, even after a crash.
 pub(in super::super) fn prepare(work_dir: &Path, volume: &Path) -> io::Result<()> {
     if !is_mount_root(volume) {
         volume.parent().map(permissions::make_private).transpose()?;
@@ -38,8 +39,8 @@ pub(in super::super) fn prepare(work_dir: &Path, volume: &Path) -> io::Result<()
     Ok(())
 }
 
-/// Does away with a volume. Unless it is a MOUNT disk, it is out of the way even if this fails, so
-/// that another of its name never finds its files.
+/// Destroys a volume. Unless it is a MOUNT disk, it is renamed first, so that a later volume of
+/// that name never sees its files even if the deletion fails.
 pub(crate) fn destroy_volume(work_dir: &Path, folder: &str) -> io::Result<()> {
     delete_files(work_dir, folder)?;
     volume_seal::forget(work_dir, &work_dir.join(folder))
@@ -59,7 +60,7 @@ fn delete_files(work_dir: &Path, folder: &str) -> io::Result<()> {
     // No volume's id contains a space.
     destroyed.push(" destroyed");
     let destroyed = PathBuf::from(destroyed);
-    // Left by a run that ended while it deleted.
+    // Left by a run that exited during the deletion.
     remove_all(&destroyed)?;
     match fs::rename(&volume, &destroyed) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
@@ -81,7 +82,7 @@ fn marker(work_dir: &Path, root: &Path) -> PathBuf {
     volume_owner::disk_records(work_dir, root).join("in-use")
 }
 
-/// Takes the root of a MOUNT disk back from its last user, and empties it.
+/// Resets the owner and permissions of a MOUNT disk's root, and empties it.
 fn reset(root: &Path) -> io::Result<()> {
     let (uid, gid) = (geteuid(), getegid());
     let take = |directory: &Path| {
@@ -105,7 +106,7 @@ fn reset(root: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Follows no link.
+/// Removes a directory entry without following symlinks.
 pub(in super::super) fn remove(entry: &fs::DirEntry) -> io::Result<()> {
     if entry.file_type()?.is_dir() {
         remove_all(&entry.path())

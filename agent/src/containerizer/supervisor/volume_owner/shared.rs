@@ -28,7 +28,7 @@ use crate::core::ContainerId;
 struct Members {
     /// The host uids that have used it, and whether each may write.
     users: BTreeMap<u32, bool>,
-    /// The uids and gids of those who reach it through a link.
+    /// The uids and gids of the users that reach it through a symlink.
     linked: BTreeSet<(u32, u32)>,
 }
 
@@ -131,7 +131,7 @@ fn grant(file: &OwnedFd, found: &Stat, users: &BTreeMap<u32, bool>) -> io::Resul
     Ok(())
 }
 
-/// The entries of an ACL, or those that a mode stands for.
+/// The entries of an ACL, or those equivalent to the file's mode.
 fn entries(path: &Path, name: &str, mode: u32) -> io::Result<Vec<AclEntry>> {
     let mut buffer = [0; ACL_LEN_MAX];
     match getxattr(path, name, &mut buffer[..]) {

@@ -30,30 +30,30 @@ const FIRST_UPDATE_DELAY: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub(super) struct Supervised {
     spec: Spec,
-    /// Its index in its group.
+    /// The task's index in its group.
     position: u32,
-    /// Its first container, which names its sandbox.
+    /// The task's first container, which names its sandbox.
     sandbox: ContainerId,
-    /// It names no network of its own.
+    /// The task requests no network of its own.
     is_in_group_network: bool,
     status: LifecycleStatus,
-    /// `None` in BACKOFF: the wait is over.
+    /// When the backoff ends. `None` in BACKOFF means that it has ended.
     restart_at: Option<Timestamp>,
     /// Restarts since the backoff was last reset.
     n_attempts: u32,
     hook: Option<Hook>,
-    /// It is being stopped, but its signal waits for `pre_stop` or for other tasks.
+    /// The task is being stopped, but its signal waits for `pre_stop` or for other tasks.
     owes_signal: bool,
-    /// What its launch waits for, such as a pull.
+    /// The step that the launch is waiting for, such as a pull.
     waits_for: Option<String>,
     is_unreported: bool,
     quiet_until: Option<Timestamp>,
-    /// It died with the machine or with an earlier agent, as did the rest of its group.
+    /// The task died with the machine or with an earlier agent, as did the rest of its group.
     is_lost: bool,
 }
 
 impl Task {
-    /// Makes it wait for its turn, if it has a lifecycle.
+    /// Starts supervising the task if it has a lifecycle. It then waits for its turn to start.
     pub(in super::super) fn supervise(&mut self, now: Timestamp, position: u32) {
         let Some(Ok(spec)) = lifecycle_of(&self.info).map(Spec::of) else {
             return;
@@ -88,7 +88,7 @@ impl Task {
         Some(((self.framework.clone(), self.executor()?.clone()), number))
     }
 
-    /// The number of its group, and its index there.
+    /// The number of the task's group, and its index there.
     pub(in super::super) fn place_in_group(&self) -> Option<(u64, u32)> {
         match (&self.host, &self.lifecycle) {
             (Host::Group { group, .. }, Some(own)) => Some((*group, own.position)),
@@ -109,12 +109,12 @@ impl Task {
         Some(self.lifecycle.as_ref()?.status.phase())
     }
 
-    /// It has no container at the moment.
+    /// Whether the task currently has no container.
     pub(super) fn is_idle(&self) -> bool {
         matches!(self.shown_phase(), Some(Shown::Waiting | Shown::Backoff))
     }
 
-    /// Whether it has had a container.
+    /// Whether the task has ever had a container.
     pub(super) fn was_attempted(&self) -> bool {
         self.shown_phase()
             .is_some_and(|phase| phase != Shown::Waiting)
@@ -124,7 +124,7 @@ impl Task {
         (self.lifecycle.as_ref()).is_some_and(|own| own.status.sequence > 0)
     }
 
-    /// It starts as soon as the earlier tasks of its group allow.
+    /// Whether the task will start as soon as the earlier tasks of its group allow.
     pub(in super::super) fn is_waiting(&self) -> bool {
         self.shown_phase() == Some(Shown::Waiting) && !self.is_leaving()
     }
@@ -135,7 +135,7 @@ impl Task {
         self.lifecycle.as_deref().is_some_and(is_due) && !self.is_leaving()
     }
 
-    /// It will not be started again, whatever its restart policy.
+    /// Whether the task will never be started again, regardless of its restart policy.
     pub(in super::super) fn is_leaving(&self) -> bool {
         let is_killed = match self.phase {
             Phase::Starting { killed } => killed.is_some(),
@@ -155,7 +155,7 @@ impl Task {
         }
     }
 
-    /// Whether its failure or kill takes the rest of its group along.
+    /// Whether the task's failure or kill also ends the rest of its group.
     pub(in super::super) fn ends_its_group(&self) -> bool {
         (self.lifecycle.as_ref()).is_none_or(|own| !own.spec.is_independent && !own.is_lost)
     }
@@ -181,7 +181,7 @@ impl Task {
         }
     }
 
-    /// The next update carries it.
+    /// Records the image id, which the next update carries.
     pub(in super::super) fn set_image_id(&mut self, image_id: String) {
         if let Some(own) = &mut self.lifecycle {
             own.status.image_id = Some(image_id);

@@ -106,7 +106,8 @@ impl Supervised {
 }
 
 impl Task {
-    /// Its container has outlived an agent. Verdicts stand until new results reach a threshold.
+    /// Resumes probing a container that outlived an agent. Earlier results stay valid until new
+    /// ones reach a threshold.
     pub(in super::super) fn resume_probing(&mut self, now: Timestamp) {
         let Some(own) = &mut self.lifecycle else {
             return;
@@ -118,7 +119,7 @@ impl Task {
         }
     }
 
-    /// Runs the hook and the probes that are due, and ends waits that are over.
+    /// Runs the hook and the probes that are due, and clears expired timers.
     pub(in super::super) fn supervise_on_time(
         &mut self,
         now: Timestamp,
@@ -189,7 +190,7 @@ impl Task {
         actions.filter(|_| !self.recovering).chain(waits).min()
     }
 
-    /// Takes the result of a probe or hook. `grace` is the task's own grace period.
+    /// Handles the result of a probe or hook. `grace` is the task's own grace period.
     pub(in super::super) fn on_lifecycle_probed(
         &mut self,
         now: Timestamp,

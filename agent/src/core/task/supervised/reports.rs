@@ -53,7 +53,8 @@ impl Task {
         true
     }
 
-    /// Its launch is waiting for something. This is reported once the framework has caught up.
+    /// Records that the launch is waiting for something. This is reported once all earlier updates
+    /// are acknowledged.
     pub(in super::super) fn note_waiting(&mut self, message: String) {
         if let Some(own) = &mut self.lifecycle
             && own.status.phase() == Shown::Creating
@@ -67,7 +68,7 @@ impl Task {
         Some(Box::new(self.lifecycle.as_ref()?.status.clone()))
     }
 
-    /// Prepares its terminal update.
+    /// Prepares the task's terminal update.
     pub(in super::super) fn end_lifecycle(&mut self, verdict: &mut Verdict) {
         let Some(own) = &mut self.lifecycle else {
             return;

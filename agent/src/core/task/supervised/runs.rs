@@ -15,7 +15,7 @@ use super::Supervised;
 use super::reports::shortened;
 
 impl Task {
-    /// Leaves WAITING or BACKOFF.
+    /// Starts an attempt, leaving WAITING or BACKOFF.
     pub(in super::super::super) fn begin_attempt(&mut self, random: &mut Random) {
         let Some(own) = &mut self.lifecycle else {
             return;
@@ -29,7 +29,7 @@ impl Task {
         self.changed = true;
     }
 
-    /// Points a launch that was planned for its sandbox at its current container.
+    /// Redirects a launch that was planned for the task's sandbox to its current container.
     pub(in super::super::super) fn adapt(&self, launch: &mut Launch) {
         if let (Some(own), Some(attempt)) = (&self.lifecycle, &mut launch.attempt) {
             launch.container = self.container.clone();
@@ -39,7 +39,7 @@ impl Task {
         }
     }
 
-    /// Its program runs.
+    /// Records that the task's program has started.
     pub(in super::super) fn begin_run(&mut self, now: Timestamp) {
         if let Some(own) = &mut self.lifecycle {
             own.begin_run(now);
@@ -49,7 +49,7 @@ impl Task {
         }
     }
 
-    /// How an idle task ends, if it must.
+    /// The outcome of an idle task that must terminate.
     pub(in super::super::super) fn idle_outcome(&self) -> Option<Outcome> {
         let own = self.lifecycle.as_ref()?;
         (self.is_idle() && self.is_leaving()).then(|| match own.is_lost {
@@ -63,7 +63,7 @@ impl Task {
         })
     }
 
-    /// Records the end of its container. Returns whether it gets another.
+    /// Records the end of the task's container. Returns whether the task will be restarted.
     pub(in super::super::super) fn end_attempt(
         &mut self,
         now: Timestamp,
@@ -84,7 +84,7 @@ impl Task {
         let is_killed_early = matches!(self.phase, Phase::Starting { killed: Some(_) });
         let has_exited = matches!(outcome, Outcome::Exited { .. });
         if own.status.phase() == Shown::Creating && has_exited && !is_killed_early {
-            // It started and exited while no agent was listening.
+            // The program started and exited while no agent was running.
             own.begin_run(now);
         }
         let has_run = own.status.phase() == Shown::Running;
@@ -172,11 +172,12 @@ impl Supervised {
             Outcome::NotStarted { step, .. } => *step,
             _ => LaunchStep::Other,
         });
-        // What failed a moment ago would fail again now.
+        // An immediate retry would fail in the same way.
         self.n_attempts = self.n_attempts.max(1);
     }
 
-    /// An attempt that the agent or its launcher interrupted is repeated at once, and not counted.
+    /// Schedules the restart. An attempt that the agent or its launcher interrupted is repeated at
+    /// once, and not counted.
     fn back_off(&mut self, now: Timestamp, is_interrupted: bool) {
         let mut delay = Duration::ZERO;
         if !is_interrupted {

@@ -97,14 +97,14 @@ impl Task {
         is_due
     }
 
-    /// Stops waiting for the hook and for other tasks when the grace period is over.
+    /// Stops waiting for the hook and for other tasks when the grace period has expired.
     pub(super) fn signal_if_overdue(&mut self, now: Timestamp, effects: &mut Vec<Effect>) {
         if matches!(self.phase, Phase::Killing { destroy_at: Some(at), .. } if at <= now) {
             self.signal(now + GRACE_MIN, effects);
         }
     }
 
-    /// Sends the stop signal if it is owed. SIGKILL follows no sooner than `not_before`.
+    /// Sends the stop signal if it is pending. SIGKILL follows no sooner than `not_before`.
     fn signal(&mut self, not_before: Timestamp, effects: &mut Vec<Effect>) {
         let Some(own) = self.lifecycle.as_mut().filter(|own| own.owes_signal) else {
             return;

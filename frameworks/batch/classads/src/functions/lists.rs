@@ -1,4 +1,4 @@
-//! Lists.
+//! List functions.
 
 use std::cmp::Ordering;
 
@@ -63,7 +63,8 @@ pub(super) fn call(
                 Value::Undefined => return Some(Value::Undefined),
                 _ => return None,
             };
-            // The first one that decides; what cannot be compared decides that it does not hold.
+            // The first decisive item gives the result. An item that cannot be compared makes it
+            // false.
             let any = name == "anycompare";
             let compared = list.iter().map(|item| binary(operator, item, value));
             let decides = |found: Value| match found {
@@ -77,7 +78,7 @@ pub(super) fn call(
     }
 }
 
-/// Of numbers; what is undefined does not count.
+/// The sum, average, minimum or maximum of numbers. Undefined items are ignored.
 pub(super) fn summary(name: &str, items: &[Value]) -> Option<Value> {
     let items: Vec<&Value> = items
         .iter()

@@ -1,8 +1,9 @@
-//! Functions by their names, in any letters' case. One that does not exist, or that gets other arguments
-//! than it takes, is an error.
+//! Dispatches functions by case-insensitive name. An unknown function or invalid arguments evaluate
+//! to an error.
 //!
-//! This file: which there are, and those that look at expressions rather than values. `numbers`,
-//! `text`, `lists`, `string_lists`, `patterns`, `references`, `times`, `versions`: the others.
+//! This file has the dispatch and the functions that inspect expressions instead of values. The
+//! others are in `numbers`, `text`, `lists`, `string_lists`, `patterns`, `references`, `times` and
+//! `versions`.
 
 mod lists;
 mod numbers;
@@ -17,7 +18,8 @@ use crate::evaluate::{Evaluation, Scope};
 use crate::expression::Expression;
 use crate::value::Value;
 
-/// What the first argument that is nothing makes of a function that passes it on.
+/// The value that a strict function propagates: an error if any argument is one, otherwise
+/// undefined if any argument is.
 fn nothing(arguments: &[Value]) -> Option<Value> {
     if arguments.iter().any(|value| matches!(value, Value::Error)) {
         return Some(Value::Error);
@@ -44,7 +46,8 @@ impl Evaluation<'_> {
         self.call_strict(&name, &values).unwrap_or(Value::Error)
     }
 
-    /// Functions that do not look at all of their arguments, or at more than their values.
+    /// Calls the functions that do not evaluate all of their arguments, or that need more than
+    /// their values.
     fn call_lazy(
         &mut self,
         name: &str,

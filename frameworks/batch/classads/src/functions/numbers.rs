@@ -1,11 +1,11 @@
-//! Numbers, and what becomes one.
+//! Numeric functions and conversions.
 
 use crate::evaluate::Evaluation;
 use crate::value::Value;
 
 use super::nothing;
 
-/// Cuts towards zero; what has no place in 64 bits is their smallest number.
+/// Truncates towards zero. A value that does not fit in 64 bits becomes `i64::MIN`.
 #[expect(clippy::cast_possible_truncation, reason = "checked")]
 pub(super) fn whole(x: f64) -> i64 {
     if x.abs() < 9.223_372_036_854_775e18 {
@@ -15,7 +15,7 @@ pub(super) fn whole(x: f64) -> i64 {
     }
 }
 
-/// The number with which a text begins.
+/// The number at the start of a string.
 pub(super) fn leading(text: &str) -> Option<f64> {
     let text = text.trim_start();
     let sign = usize::from(text.starts_with(['+', '-']));
@@ -121,7 +121,7 @@ fn power(base: &Value, exponent: &Value) -> Option<Value> {
     })
 }
 
-/// The next multiple, or the next of a list.
+/// Rounds up to the next multiple of `to`, or to the next item if it is a list.
 fn quantize(evaluation: &mut Evaluation<'_>, value: &Value, to: &Value) -> Option<Value> {
     let least = real(value)?;
     let step = match to {

@@ -1,4 +1,4 @@
-//! Regular expressions. They look for a part, unless they say where the text begins and ends.
+//! Regular expression functions. A pattern matches any substring unless it is anchored.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use crate::value::Value;
 
 use super::string_lists;
 
-/// What one pattern may take once it is made.
+/// The size limit of one compiled pattern.
 const SIZE_MAX: usize = 256 * 1024;
 
 fn pattern(text: &Value, options: Option<&Value>) -> Option<Rc<Regex>> {
@@ -26,7 +26,8 @@ fn pattern(text: &Value, options: Option<&Value>) -> Option<Rc<Regex>> {
     compiled(text, options)
 }
 
-/// Making a pattern takes a hundred times as long as using it, and one is held against every machine.
+/// Compiles a pattern, with a cache. Compiling takes a hundred times as long as matching, and one
+/// pattern is matched against every machine.
 pub(crate) fn compiled(text: &str, options: &str) -> Option<Rc<Regex>> {
     const KEPT: usize = 64;
     thread_local! {
@@ -55,7 +56,7 @@ fn compile(text: &str, options: &str) -> Option<Regex> {
     made.ok()
 }
 
-/// `\1` stands for what the first pair of parentheses found.
+/// Expands a replacement string, in which `\1` is the first capture group.
 pub(crate) fn filled(captures: &regex::Captures<'_>, with: &str) -> String {
     let mut text = String::new();
     let mut chars = with.chars().peekable();
@@ -93,7 +94,7 @@ pub(super) fn call(
     }
     let options = match (name, options) {
         (_, []) => None,
-        // Delimiters come first there.
+        // This function takes delimiters before the options.
         ("stringlist_regexpmember", [_, options]) => Some(options),
         ("stringlist_regexpmember", [_]) => None,
         (_, [options]) => Some(options),

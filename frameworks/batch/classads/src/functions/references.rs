@@ -1,4 +1,4 @@
-//! `unresolved`: the names that an attribute needs and its ad does not have.
+//! `unresolved`: the names that an attribute refers to and its ad does not have.
 
 use std::collections::BTreeSet;
 
@@ -14,13 +14,14 @@ fn is(expression: &Expression, scope: &str) -> bool {
     matches!(expression, Expression::Name(name) if name.eq_ignore_ascii_case(scope))
 }
 
-/// What `expression` needs, also through the attributes that `own` finds, and `own` does not find.
+/// The names that `expression` refers to and `own` does not find, following the attributes that it
+/// does find.
 pub(crate) fn missing<'a>(
     expression: &'a Expression,
     own: impl Fn(&str) -> Option<&'a Expression>,
 ) -> Vec<String> {
     let (mut missing, mut followed) = (BTreeSet::new(), BTreeSet::new());
-    // Each with the ads that it stands in.
+    // Each pending expression with its enclosing ads.
     let mut open: Vec<(&Expression, Vec<&Ad>)> = vec![(expression, Vec::new())];
     while let Some((expression, mut within)) = open.pop() {
         let is_inner = |name: &str| within.iter().any(|ad| ad.get(name).is_some());
@@ -66,7 +67,7 @@ pub(crate) fn missing<'a>(
             }
         }
     }
-    // Sorted with their scope and told without it, as in HTCondor.
+    // Sorted with their scope and returned without it, as in HTCondor.
     let names = missing
         .iter()
         .map(|name| name.as_str().trim_start_matches(TARGET));
@@ -77,7 +78,7 @@ pub(crate) fn missing<'a>(
         .collect()
 }
 
-/// Their names with commas between; with a pattern, whether one of them fits it.
+/// The unresolved names, separated by commas. With a pattern, whether any of them matches it.
 pub(super) fn unresolved(
     attribute: &Expression,
     pattern: Option<Value>,

@@ -1,11 +1,11 @@
-//! Lists as they are written in one string: `"a, b, c"`.
+//! Functions on lists that are written as one string: `"a, b, c"`.
 
 use crate::value::Value;
 
 use super::lists::summary;
 use super::numbers::leading;
 
-/// The items between blanks and commas, or other delimiters.
+/// The items between spaces and commas, or other delimiters.
 pub(super) fn items<'a>(text: &'a str, delimiters: &'a str) -> Vec<&'a str> {
     let items = text.split(|c| delimiters.contains(c)).map(str::trim);
     items.filter(|item| !item.is_empty()).collect()

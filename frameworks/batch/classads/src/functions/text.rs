@@ -1,4 +1,4 @@
-//! Strings, and what programs are started with.
+//! String functions, including those for program arguments and environments.
 
 use crate::evaluate::Evaluation;
 use crate::value::Value;
@@ -34,7 +34,7 @@ pub(super) fn call(
         return None;
     }
     if name == "userhome" {
-        // What a machine's users have is not known here.
+        // The evaluator has no access to user accounts, so the result is the default argument.
         return Some(arguments.get(1).cloned().unwrap_or_default());
     }
     if name == "strcat"
@@ -107,7 +107,8 @@ fn list_of(texts: &[&str]) -> Value {
     Value::list(texts.iter().map(Value::text))
 }
 
-/// The first argument between all others, or between the items of lists among them.
+/// Joins the other arguments, or the items of lists among them, with the first argument as
+/// separator.
 fn join(evaluation: &mut Evaluation<'_>, arguments: &[Value]) -> Option<Value> {
     let (between, rest) = match arguments {
         [only @ Value::List(_)] => (String::new(), std::slice::from_ref(only)),
@@ -132,7 +133,7 @@ fn join(evaluation: &mut Evaluation<'_>, arguments: &[Value]) -> Option<Value> {
     Some(Value::text(there.join(&between)))
 }
 
-/// Places are counted from the end when they are negative, and so is the length.
+/// A negative offset or length counts from the end of the string.
 fn substr(arguments: &[Value]) -> Option<Value> {
     let (Value::Text(text), Value::Int(from)) = (arguments.first()?, arguments.get(1)?) else {
         return None;
@@ -156,7 +157,8 @@ fn substr(arguments: &[Value]) -> Option<Value> {
     Some(Value::text(String::from_utf8_lossy(part)))
 }
 
-/// In HTCondor's newer syntax for arguments and environments: blanks part, single quotes group.
+/// Quotes a word in HTCondor's new syntax for arguments and environments: whitespace separates
+/// words and single quotes group them.
 fn quoted(word: &str) -> String {
     let mut text = String::new();
     for c in word.chars() {

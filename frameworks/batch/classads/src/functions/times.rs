@@ -1,4 +1,4 @@
-//! Moments, and the time between them.
+//! Functions for absolute and relative times.
 
 use jiff::civil::DateTime;
 use jiff::fmt::temporal::Pieces;
@@ -12,7 +12,7 @@ use crate::value::{Moment, Record, Value, span};
 use super::nothing;
 use super::numbers::{real, whole};
 
-/// `[-][days+]hours:minutes:seconds`, with as much as one likes left out at the front, or `1d2h3m4s`.
+/// Parses `[-][days+]hours:minutes:seconds`, where leading fields are optional, or `1d2h3m4s`.
 fn relative(text: &str) -> Option<f64> {
     let text = text.trim();
     let (sign, text) = match text.strip_prefix('-') {
@@ -49,7 +49,7 @@ fn relative(text: &str) -> Option<f64> {
     Some(sign * total)
 }
 
-/// ISO 8601, with or without its signs; without an offset it is told in `zone`.
+/// Parses ISO 8601, with or without separators. A time without an offset is interpreted in `zone`.
 fn absolute(text: &str, evaluation: &Evaluation<'_>) -> Option<Moment> {
     let text = text.trim();
     if let Ok(moment) = text.parse::<Timestamp>() {
@@ -150,7 +150,7 @@ fn format(evaluation: &Evaluation<'_>, seconds: i64, how: Option<&str>) -> Optio
     Some(Value::text(text))
 }
 
-/// `getYear` and its relatives.
+/// Implements `getYear` and the related accessors.
 fn part(name: &str, value: &Value) -> Option<Value> {
     let found = match value {
         Value::Time(moment) => {

@@ -1,10 +1,9 @@
-//! Versions: `8.10` comes after `8.9`.
+//! Version comparison: `8.10` sorts after `8.9`.
 
 use crate::value::Value;
 
-/// As the C library's `strverscmp` does it: numbers by their worth, but those that begin with 0 as what
-/// follows a point.
-/// Below 0: `a` comes first.
+/// Compares like the C library's `strverscmp`: digit runs by numeric value, except that those with
+/// a leading 0 compare as fractions. A negative result means that `a` sorts first.
 fn compare(a: &str, b: &str) -> i64 {
     let (a, b) = (a.as_bytes(), b.as_bytes());
     let same = a.iter().zip(b).take_while(|(x, y)| x == y).count();

@@ -19,7 +19,7 @@ use crate::condor::Pool;
 use exit::Condition;
 use screen::Screen;
 
-/// Its options.
+/// The options of `condor_watch_q`.
 pub(super) const OPTIONS: &[(&str, Takes)] = &[
     ("users", Takes::Several),
     ("clusters", Takes::Several),

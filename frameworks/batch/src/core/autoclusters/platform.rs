@@ -3,7 +3,7 @@
 use allotment_classads::{Ad, Expression, Value};
 use allotment_proto::features;
 
-/// The agent's description of its host: `key=value` pairs between commas.
+/// The agent's description of its host: comma-separated `key=value` pairs.
 const PLATFORM: &str = "allot.platform";
 
 /// A part of a distribution's lower-case name, and its `OpSysName`. The first match counts.

@@ -12,9 +12,9 @@ use crate::dag::manager::Input;
 #[derive(Debug, Default)]
 pub(super) struct Jobstate {
     file: Option<File>,
-    /// The number of the latest try of any node, also of earlier runs.
+    /// The sequence number of the latest attempt of any node, including earlier runs.
     last: u64,
-    /// By node: the number of its try, and its cluster.
+    /// For each node: the sequence number of its attempt, and its cluster.
     tries: BTreeMap<usize, (u64, Option<u32>)>,
 }
 
@@ -41,7 +41,7 @@ impl Jobstate {
         })
     }
 
-    /// Nobody waits for it.
+    /// Appends a line. Write errors are ignored.
     fn line(&mut self, text: &str) {
         if let Some(file) = &mut self.file {
             let _unwritable =
@@ -49,12 +49,12 @@ impl Jobstate {
         }
     }
 
-    /// An event of the whole graph.
+    /// Logs an event of the whole DAG.
     pub(super) fn internal(&mut self, event: &str) {
         self.line(&format!("INTERNAL *** {event} ***"));
     }
 
-    /// The node's next event belongs to a new try.
+    /// Starts a new attempt for the node's next event.
     pub(super) fn begins(&mut self, at: usize) {
         self.tries.remove(&at);
     }
@@ -83,7 +83,7 @@ impl Jobstate {
         ));
     }
 
-    /// An event of a node, with its job where it has one.
+    /// Logs an event of a node, with its job id if it has one.
     pub(super) fn job(&mut self, graph: &Graph, at: usize, event: &str) {
         self.event(graph, at, event, None);
     }

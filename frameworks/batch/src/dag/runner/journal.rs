@@ -1,4 +1,4 @@
-//! What has happened to a graph, a line each, on disk before anything follows from it.
+//! The DAG's write-ahead journal: one line per event, synced to disk before the event takes effect.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read as _, Write as _};
@@ -12,13 +12,13 @@ use crate::client::Failure;
 use crate::dag::Graph;
 use crate::dag::manager::Input;
 
-/// A line.
+/// One line of the journal.
 pub(crate) enum Entry {
-    /// Something ended: the node, and the input that says so of it.
+    /// A node's name, and a function that builds the input from the node's index.
     Input(String, Box<dyn Fn(usize) -> Input>),
     /// A node is about to be submitted as this cluster.
     Submitted(String, Submitted),
-    /// The jobs of a node have ended: its next ones are others.
+    /// The jobs of a node have ended, so a later submission is a new attempt.
     Ended(String),
     /// This run writes the rescue file with this number.
     Rescue(u32),
@@ -33,18 +33,18 @@ impl Entry {
     }
 }
 
-/// The file; locked, so that a graph runs once.
+/// The journal file. It is locked, so that only one process runs a DAG.
 #[derive(Debug)]
 pub(crate) struct Journal {
     file: Flock<File>,
     path: PathBuf,
-    /// Lines that are not there yet.
+    /// Lines that are not yet written.
     text: String,
 }
 
 fn entries(text: &str) -> Vec<Entry> {
     let mut entries = Vec::new();
-    // The last line of a crash may be half there.
+    // A crash may have left the last line incomplete.
     let whole = text
         .rfind('\n')
         .map_or("", |end| text.get(..end).unwrap_or(""));
@@ -90,7 +90,7 @@ fn entries(text: &str) -> Vec<Entry> {
 }
 
 impl Journal {
-    /// Opens it, with what a run that was interrupted left.
+    /// Opens the journal and returns the entries of an interrupted run.
     pub(crate) fn open(graph: &Path, anew: bool) -> anyhow::Result<(Self, Vec<Entry>)> {
         let mut path = graph.as_os_str().to_owned();
         path.push(".journal");
@@ -109,7 +109,7 @@ impl Journal {
             file.set_len(0)?;
         } else {
             file.read_to_string(&mut text)?;
-            // What comes next must not be glued to half a line.
+            // Drop an incomplete last line, so that the next entry starts on its own line.
             file.set_len(text.rfind('\n').map_or(0, |end| end as u64 + 1))?;
         }
         let journal = Self {
@@ -148,14 +148,14 @@ impl Journal {
         self.text.push_str(&format!("rescue {number}\n"));
     }
 
-    /// Puts what was noted on disk.
+    /// Writes and syncs the buffered lines.
     pub(super) fn keep(&mut self) -> anyhow::Result<()> {
         let text = std::mem::take(&mut self.text);
         self.file.write_all(text.as_bytes())?;
         Ok(self.file.sync_data()?)
     }
 
-    /// The graph has ended: the next run begins anew.
+    /// Deletes the journal after the DAG has ended, so that the next run starts from scratch.
     pub(crate) fn remove(&self) -> anyhow::Result<()> {
         Ok(std::fs::remove_file(&self.path)?)
     }

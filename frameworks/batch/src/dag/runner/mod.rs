@@ -1,11 +1,12 @@
-//! Runs a graph of jobs, as DAGMan does.
+//! Runs a DAG, as DAGMan does.
 //!
-//! - this file: the loop around [`Manager`], which decides. `journal`: what has happened, written down
-//!   before anything follows from it.
-//! - `nodes`: a node's jobs. `scripts`: what runs before and behind them, here.
-//! - `start`: the graph as earlier runs left it. `queue`: calls. `watch`: what becomes of jobs.
-//! - `reports`, `jobstate`, `status_file`: files for people and programs to read. `shown`: what the queue is told.
-//! - `submission`: the submit file of a job that runs a graph.
+//! - this file: the loop around [`Manager`], which makes the decisions. `journal`: its inputs,
+//!   persisted before they take effect.
+//! - `nodes`: submits a node's jobs. `scripts`: PRE and POST scripts, which run locally.
+//! - `start`: recovery from earlier runs. `queue`: calls to the queue. `watch`: polls the jobs.
+//! - `reports`, `jobstate`, `status_file`: log and status files. `shown`: progress reports to the
+//!   queue.
+//! - `submission`: the submit file of a job that runs a DAG.
 
 mod jobstate;
 mod journal;
@@ -44,18 +45,18 @@ pub(crate) use start::{SCRIPTS_MAX, check};
 pub(crate) use submission::graph_submission;
 use watch::{Active, Outcome, Submitted};
 
-/// What to run, and how. Where a limit is `None`, the DAGMan settings apply.
+/// The DAG to run and its options. Where a limit is `None`, the DAGMan settings apply.
 #[derive(Debug, Clone)]
 pub struct Args {
     /// The DAG file.
     pub file: PathBuf,
-    /// The most nodes with jobs in the queue; 0 means no limit.
+    /// The maximum number of nodes with jobs in the queue; 0 means no limit.
     pub max_jobs: Option<usize>,
     /// No node is submitted while this many jobs are idle; 0 means no limit.
     pub max_idle: Option<usize>,
-    /// The most PRE scripts at a time.
+    /// The maximum number of concurrent PRE scripts.
     pub max_pre: Option<usize>,
-    /// The most POST scripts at a time.
+    /// The maximum number of concurrent POST scripts.
     pub max_post: Option<usize>,
     /// A node's POST script runs even if its PRE script failed.
     pub always_run_post: bool,
@@ -92,7 +93,7 @@ impl Args {
         }
     }
 
-    /// What the names of its rescue files start with.
+    /// The name prefix of its rescue files.
     pub(crate) fn rescue_base(&self) -> String {
         let suffix = if self.also.is_empty() { "" } else { "_multi" };
         self.path(suffix).to_string_lossy().into_owned()
@@ -109,11 +110,11 @@ pub(crate) fn remove_if_present(path: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// The shortest and the longest time between two looks at the queue.
+/// The minimum and maximum intervals between polls of the queue.
 const LOOK: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(250));
-/// How often it is told how the graph stands.
+/// The interval between progress reports.
 const TELL: Duration = Duration::from_secs(1);
-/// With this exit code the job of a graph runs again.
+/// The exit code that makes the DAG's job run again.
 const INTERRUPTED: u8 = 143;
 
 struct Driver<'a> {
@@ -127,22 +128,22 @@ struct Driver<'a> {
     reports: Reports,
     args: Args,
     active: BTreeMap<u32, Active>,
-    /// By node: the cluster that it was submitted as the last time.
+    /// The cluster of each node's latest submission.
     clusters: BTreeMap<usize, u32>,
     /// By node with a POST script: how its latest jobs ended.
     outcomes: BTreeMap<usize, Outcome>,
     to_submit: VecDeque<usize>,
     scripts: JoinSet<Option<Input>>,
-    /// Where in the history the next look begins.
+    /// The history position at which the next poll starts.
     since: u64,
-    /// How many of its jobs wait, as far as it knows.
+    /// The last known number of the DAG's idle jobs.
     n_idle: usize,
     shown: Shown,
     /// The number of the rescue file that this run writes.
     rescue: Option<u32>,
 }
 
-/// Runs the graph to its end; its exit code.
+/// Runs the DAG to its end and returns its exit code.
 pub fn run(
     ctx: &dyn Connect,
     output: Arc<dyn Output>,
@@ -222,7 +223,8 @@ async fn run_dag(
 }
 
 impl Driver<'_> {
-    /// `None`: its job is to go on later.
+    /// Runs until the DAG ends and returns its exit code, or `None` if the DAG's job was
+    /// interrupted and will resume later.
     async fn until_ended(&mut self, is_job: bool) -> anyhow::Result<Option<i32>> {
         let mut terminate = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
@@ -242,7 +244,8 @@ impl Driver<'_> {
                     self.take(ended?.into_iter().collect()).await?;
                 }
                 _ = terminate.recv() => {
-                    // Held, vacated, or its machine goes down: its nodes run on.
+                    // The DAG's job was held or vacated, or its machine is shutting down. Its nodes
+                    // keep running.
                     let own = self.queue.first_job(self.args.id).await;
                     if is_job && own.is_none_or(|job| job.state != "removed") {
                         return Ok(None);
@@ -285,7 +288,7 @@ impl Driver<'_> {
         inputs
     }
 
-    /// Writes down what has happened, and does what follows.
+    /// Journals the inputs and executes the resulting actions.
     async fn take(&mut self, news: Vec<Input>) -> anyhow::Result<()> {
         // The halt comes first: the job or script that just ended may have created the file.
         let inputs = [self.halt_inputs(), news].concat();
@@ -354,7 +357,7 @@ impl Driver<'_> {
         Ok(())
     }
 
-    /// Starts a script of a node; `input` says how it ended.
+    /// Starts a node's script. `input` builds the input that reports its exit code.
     fn script(
         &mut self,
         at: usize,

@@ -1,4 +1,4 @@
-//! A node's jobs: from its submit description to clusters of the queue.
+//! Turns a node's submit description into a cluster and submits it.
 
 use allotment_classads::Value;
 use allotment_proto::allot::{ClusterSubmission, SubmitJobsRequest};
@@ -12,10 +12,10 @@ use crate::dag::manager::{Input, Stage};
 use crate::dag::{Description, Variable};
 use crate::submit::{self, Machine};
 
-/// So many nodes are submitted in one go, unless they take so many bytes.
+/// The maximum number of nodes, and of bytes, in one submission.
 const AT_ONCE: usize = 500;
 const BYTES_AT_ONCE: usize = allotment_proto::MESSAGE_LEN_MAX / 4;
-/// What a node is worth whose jobs could not be submitted.
+/// The exit value of a node whose jobs could not be submitted.
 pub(super) const NOT_SUBMITTED: i32 = -1001;
 /// A longer list of parents is left out of a node's ad.
 const PARENT_NAMES_LEN_MAX: usize = 2000;
@@ -39,8 +39,8 @@ impl Driver<'_> {
         }
     }
 
-    /// Submits what may be submitted. Each is written down with its number first: after a crash that
-    /// number tells whether it was.
+    /// Submits the nodes that may be submitted. Each is first journaled with its cluster id, which
+    /// shows after a crash whether the submission reached the queue.
     pub(super) async fn submit(&mut self) -> anyhow::Result<()> {
         while let n @ 1.. = self.to_submit.len().min(AT_ONCE).min(self.room()) {
             let mut ids = (self.queue.reserve(n).await?..).take(n);
@@ -50,7 +50,7 @@ impl Driver<'_> {
                 && let Some(id) = ids.next()
                 && let Some(at) = self.to_submit.pop_front()
             {
-                // The graph was ended meanwhile.
+                // The DAG was stopped in the meantime.
                 if self.manager.progress()[at].stage != Stage::Jobs {
                     continue;
                 }
@@ -68,11 +68,12 @@ impl Driver<'_> {
             }
             self.journal.keep()?;
             let mut unsure = Vec::new();
-            // Where all together are refused, each goes by itself, so that only those fail that are wrong.
+            // If the batch is rejected, submit each node separately so that only the invalid ones
+            // fail.
             if !nodes.is_empty() && self.send(&nodes).await?.is_some() {
                 for node @ (at, cluster) in &nodes {
                     match self.send(std::slice::from_ref(node)).await? {
-                        // An earlier try got through, or the queue was restarted.
+                        // An earlier attempt succeeded, or the queue was restarted.
                         Some(status) if SubmitRejection::of(&status) != SubmitRejection::Other => {
                             unsure.push((*at, Submitted::of(cluster)))
                         }
@@ -97,7 +98,7 @@ impl Driver<'_> {
         Ok(())
     }
 
-    /// Submits all of these or none; the refusal.
+    /// Submits these nodes atomically. Returns the error status if the queue rejects them.
     async fn send(
         &mut self,
         nodes: &[(usize, ClusterSubmission)],
@@ -124,7 +125,7 @@ impl Driver<'_> {
     }
 }
 
-/// The jobs of a node, as cluster `id`.
+/// Builds the submission of a node's jobs as cluster `id`.
 fn described(driver: &Driver<'_>, at: usize, id: u32) -> anyhow::Result<ClusterSubmission> {
     let (manager, args, own_job) = (&driver.manager, &driver.args, driver.own_job.as_ref());
     let graph = &manager.graph;

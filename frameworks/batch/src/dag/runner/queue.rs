@@ -1,4 +1,4 @@
-//! The queue, for somebody who outlives its restarts.
+//! A queue client that survives restarts of the queue.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ pub(super) struct Queue<'a> {
     pub(super) batch: Batch,
 }
 
-/// The whole of one cluster.
+/// A selection of one whole cluster.
 pub(super) fn all_of(cluster: u32) -> JobSelection {
     JobSelection {
         clusters: vec![cluster],
@@ -28,7 +28,8 @@ pub(super) fn all_of(cluster: u32) -> JobSelection {
 }
 
 impl<'a> Queue<'a> {
-    /// A job waits for its queue; a person is told that there is none.
+    /// Connects to the queue. A DAG that runs as a job retries until it succeeds. In the foreground
+    /// the error is returned.
     pub(super) async fn connect(
         ctx: &'a dyn Connect,
         output: &'a dyn Output,
@@ -48,7 +49,7 @@ impl<'a> Queue<'a> {
         }
     }
 
-    /// Calls until the queue answers, with yes or no.
+    /// Retries a call until the queue responds, with either success or an error.
     pub(super) async fn call<T>(
         &mut self,
         call: impl AsyncFn(&mut Client) -> Result<Response<T>, Status>,
@@ -56,7 +57,7 @@ impl<'a> Queue<'a> {
         let mut is_said = false;
         loop {
             match call(&mut self.batch.client).await {
-                // What the queue itself says has no source.
+                // A status from the queue itself has no source, unlike a transport error.
                 Err(status)
                     if matches!(status.code(), Code::Unavailable | Code::Cancelled)
                         || std::error::Error::source(&status).is_some() => {}
@@ -88,7 +89,7 @@ impl<'a> Queue<'a> {
             .map_err(|status| self.batch.refused(&status))
     }
 
-    /// The first of so many cluster numbers.
+    /// Reserves `n` cluster ids and returns the first.
     pub(super) async fn reserve(&mut self, n: usize) -> anyhow::Result<u32> {
         let request = ReserveClustersRequest {
             count: u32::try_from(n)?,
@@ -150,7 +151,7 @@ impl<'a> Queue<'a> {
             .map(Response::into_inner)
     }
 
-    /// Removes what is left of a cluster; it may have ended this moment.
+    /// Removes the remaining jobs of a cluster. Errors are ignored because it may have just ended.
     pub(super) async fn remove(&mut self, cluster: u32) -> anyhow::Result<()> {
         let request = JobActionRequest {
             selection: all_of(cluster),

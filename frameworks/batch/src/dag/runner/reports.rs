@@ -1,4 +1,4 @@
-//! What a graph that runs leaves for people and programs to read, under DAGMan's names.
+//! The log and status files of a running DAG, with DAGMan's file names.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -18,7 +18,7 @@ use crate::client::Output;
 use crate::dag::manager::{Input, Manager, Order, Stage};
 use crate::dag::{Description, Graph, rescue};
 
-/// How often the status file is written at most.
+/// The minimum interval between writes of the status file.
 const STATUS_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -68,14 +68,15 @@ impl Reports {
         Ok(reports)
     }
 
-    /// One line of `.dagman.out`; nobody waits for it.
+    /// Appends one line to `.dagman.out`. Write errors are ignored.
     pub(super) fn log(&mut self, what: &str) {
         let now = Timestamp::now().to_zoned(TimeZone::system());
         let now = now.strftime("%m/%d/%y %H:%M:%S");
         let _unwritable = self.log.write_all(format!("{now} {what}\n").as_bytes());
     }
 
-    /// Something is about to be done; when a node begins with it, its `SAVE_POINT_FILE` is written.
+    /// Records an action that is about to be executed. If it starts a node, writes the node's
+    /// `SAVE_POINT_FILE`.
     pub(super) fn ordered(&mut self, manager: &Manager, order: Order) -> anyhow::Result<()> {
         let graph = &manager.graph;
         let at = match order {
@@ -194,7 +195,7 @@ impl Reports {
         Ok(std::fs::rename(draft, file)?)
     }
 
-    /// The last line of the log, and what programs read of the run as a whole.
+    /// Writes the last line of the log and the metrics file of the whole run.
     pub(super) fn end(&mut self, manager: &Manager, code: i32) -> anyhow::Result<()> {
         // By whether the node is a sub-DAG: how many there are, succeeded and failed.
         let mut counts = [[0_usize; 3]; 2];
@@ -236,7 +237,7 @@ impl Reports {
     }
 }
 
-/// The graph for `dot`.
+/// The DAG in Graphviz `dot` format.
 fn drawn(manager: &Manager) -> String {
     let graph = &manager.graph;
     let quoted = |name: &str| format!("\"{}\"", name.replace('"', "\\\""));

@@ -1,4 +1,4 @@
-//! Programs that run on this machine before and behind a node's jobs.
+//! Scripts that run on this machine before and after a node's jobs.
 
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Outcome;
 use crate::dag::Script;
 
-/// What their arguments may name.
+/// The values of the macros in a script's arguments.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Facts {
     pub(super) name: String,
@@ -75,7 +75,7 @@ fn value(word: &str, facts: &Facts) -> Option<String> {
     )
 }
 
-/// Runs it to its end; its exit code, or its signal below 0.
+/// Runs a script to completion. Returns its exit code, or its negated signal.
 pub(super) async fn run(
     script: &Script,
     dir: &str,
@@ -88,7 +88,7 @@ pub(super) async fn run(
             Ok(status) => status
                 .code()
                 .unwrap_or_else(|| -status.signal().unwrap_or(1)),
-            // As a shell says it of what cannot be started.
+            // The exit code that a shell uses for a program that cannot be started.
             Err(error) => {
                 complain(&format!("cannot run `{}`: {error}", script.line));
                 127
@@ -113,7 +113,7 @@ async fn once(
         words.next().unwrap_or_default(),
         std::env::current_dir()?.join(dir),
     );
-    // DAGMan looks in the node's folder, and not along PATH.
+    // DAGMan looks in the node's directory, not in `PATH`.
     let there = Some(dir.join(program)).filter(|path| path.is_file());
     let mut command = tokio::process::Command::new(there.unwrap_or_else(|| program.into()));
     let open = |name: &String| {

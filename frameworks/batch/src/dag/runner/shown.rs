@@ -1,4 +1,4 @@
-//! Tells the queue how a graph stands, for those who look at it there.
+//! Reports a DAG's progress to the queue, where users can view it.
 
 use allotment_proto::allot::{
     DagNodeView, DagView, EditJobsRequest, JobSpec, JobVariable, JobVariables, ReportDagRequest,
@@ -8,12 +8,12 @@ use super::Driver;
 use super::queue::all_of;
 use crate::dag::manager::Stage;
 
-/// What the queue knows.
+/// The state that was last reported to the queue.
 #[derive(Debug, Default)]
 pub(super) struct Shown {
-    /// Of each node its stage, cluster and retries; empty: nothing.
+    /// Each node's stage, cluster and retries. Empty if the queue knows nothing.
     nodes: Vec<(Stage, Option<u32>, u32)>,
-    /// The graph is too large for one message.
+    /// The DAG is too large for one message.
     is_hopeless: bool,
     /// The `DAG_` attributes in the ad of the DAG's job.
     attributes: Vec<JobVariable>,
@@ -45,11 +45,12 @@ const fn word(stage: Stage) -> &'static str {
 }
 
 impl Driver<'_> {
-    /// Says what changed. The graph goes on whatever comes of it.
+    /// Reports the changes. The DAG continues even if this fails.
     pub(super) async fn show(&mut self) {
         self.update_ad().await;
         self.report().await;
-        // A queue that started again takes the whole alone, and this may be the last word.
+        // A restarted queue accepts only a full report. Send it now, because this may be the last
+        // report.
         if self.shown.nodes.is_empty() {
             self.report().await;
         }

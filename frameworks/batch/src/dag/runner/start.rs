@@ -1,4 +1,4 @@
-//! A graph as it is to run: with its settings, and with what earlier runs did.
+//! Builds the initial state of a run from the DAG, its settings and the results of earlier runs.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,11 +12,11 @@ use crate::dag::{Graph, config, read, rescue};
 /// DAGMan's limit for each kind of script.
 pub(crate) const SCRIPTS_MAX: usize = 20;
 
-/// Where a run begins.
+/// The initial state of a run.
 pub(super) struct Start {
     pub(super) manager: Manager,
     pub(super) orders: Vec<Order>,
-    /// By node: the cluster that it was submitted as the last time.
+    /// The cluster of each node's latest submission.
     pub(super) clusters: BTreeMap<usize, u32>,
     /// Nodes whose cluster may have reached the queue.
     pub(super) under_way: Vec<(usize, Submitted)>,
@@ -24,7 +24,7 @@ pub(super) struct Start {
     pub(super) rescue_read: u32,
 }
 
-/// Plays the journal of an interrupted run.
+/// Replays the journal of an interrupted run.
 pub(super) fn replayed(args: &Args, entries: Vec<Entry>) -> anyhow::Result<Start> {
     // The journal continues from the rescue file before the one that it wrote.
     let written = entries.iter().find_map(Entry::rescue);
@@ -53,7 +53,7 @@ pub(super) fn replayed(args: &Args, entries: Vec<Entry>) -> anyhow::Result<Start
             continue;
         };
         match entry {
-            // Nothing says whether a removal was done.
+            // The journal does not record whether a removal completed, so removals are repeated.
             Entry::Input(_, input) => orders.extend(
                 manager
                     .take(input(at))
@@ -98,7 +98,7 @@ fn prepared(args: &Args, has_journal: bool) -> anyhow::Result<(Manager, u32)> {
     let mut graph = read::read_all(&file, &args.also, &read_file)
         .map_err(|error| Failure::Usage(error.to_string()))?;
     let file = args.rescue_base();
-    // What the journal of an interrupted run says began from the same file.
+    // The journal of an interrupted run is based on the same rescue file.
     let number = args
         .rescue
         .or_else(|| rescue::latest(&file).filter(|_| !args.force || has_journal))
@@ -149,7 +149,7 @@ fn prepared(args: &Args, has_journal: bool) -> anyhow::Result<(Manager, u32)> {
     Ok((Manager::new(graph, limits).0, number.unwrap_or(0)))
 }
 
-/// Checks a graph without running it.
+/// Validates a DAG without running it.
 pub(crate) fn check(args: &Args) -> anyhow::Result<Graph> {
     Ok(prepared(args, false)?.0.graph)
 }

@@ -1,4 +1,4 @@
-//! The job that runs a graph, for `condor_submit_dag` and for nested graphs.
+//! The job that runs a DAG, for `condor_submit_dag` and for sub-DAGs.
 
 use std::path::Path;
 
@@ -6,8 +6,8 @@ use super::{Args, INTERRUPTED};
 use crate::client::Failure;
 use crate::client::files::base_name;
 
-/// The submit file of a job that runs a graph in `folder`. It runs where that folder is, and again when
-/// it was interrupted: then it finds what it had done.
+/// The submit file of a job that runs a DAG in `folder`. The job runs where that directory is
+/// available. If it is interrupted, it runs again and recovers its progress.
 pub(crate) fn graph_submission(
     args: &Args,
     folder: &Path,

@@ -1,4 +1,4 @@
-//! What becomes of the jobs that a graph has in the queue.
+//! Polls the queue for the state of a DAG's jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,9 +8,9 @@ use super::Driver;
 use crate::dag::manager::{Input, Order};
 use crate::submit::spec::is_late;
 
-/// What a node is worth whose jobs were removed.
+/// The exit value of a node whose jobs were removed.
 const REMOVED: i32 = -1002;
-/// The attribute and value by which a provisioner says that it is ready.
+/// The attribute and value with which a provisioner reports that it is ready.
 const PROVISIONED: (&str, &str) = ("ProvisionerState", "2");
 
 /// The cluster that a node is submitted as.
@@ -56,7 +56,8 @@ pub(super) struct Active {
     pub(super) at: usize,
     outcome: Outcome,
     is_factory: bool,
-    /// By number: after a crash an end may be seen twice.
+    /// The proc numbers of the jobs that have ended. It is a set because an end may be seen twice
+    /// after a crash.
     ended: BTreeSet<u32>,
     pub(super) idle: u32,
     pub(super) held: u32,
@@ -83,7 +84,7 @@ impl Active {
 }
 
 impl Driver<'_> {
-    /// Lets the next look begin behind all that has ended.
+    /// Moves the history cursor past all jobs that have already ended.
     pub(super) async fn mark(&mut self) -> anyhow::Result<()> {
         let request = ListHistoryRequest {
             limit: Some(1),
@@ -93,7 +94,7 @@ impl Driver<'_> {
         Ok(())
     }
 
-    /// What has happened since the last look.
+    /// Polls the queue and returns the inputs since the last poll.
     pub(super) async fn look(&mut self) -> anyhow::Result<Vec<Input>> {
         let mut inputs = Vec::new();
         if let Some(cluster) = self.manager.awaited().and_then(|at| self.clusters.get(&at))
@@ -117,8 +118,8 @@ impl Driver<'_> {
         Ok(inputs)
     }
 
-    /// Which of its jobs wait, run and are held, where anything follows from that. Returns the
-    /// clusters with late materialization that have left the queue.
+    /// Updates the counts of idle, running and held jobs, if a limit, script or report needs them.
+    /// Returns the clusters with late materialization that have left the queue.
     async fn survey(&mut self) -> anyhow::Result<BTreeSet<u32>> {
         let graph = &self.manager.graph;
         let factories = self.active.iter().filter(|(_, active)| active.is_factory);
@@ -155,7 +156,7 @@ impl Driver<'_> {
         Ok(gone)
     }
 
-    /// Stops watching a cluster; the input that ends its node's jobs with `value`.
+    /// Stops watching a cluster. Returns the input that ends its node's jobs with `value`.
     fn close(&mut self, cluster: u32, value: i32) -> Option<Input> {
         let mut active = self.active.remove(&cluster)?;
         if self.manager.graph.nodes[active.at].post.is_some() {
@@ -197,7 +198,8 @@ impl Driver<'_> {
         Ok(())
     }
 
-    /// The nodes that these ends, the newest first, are the end of: their last job, or one that failed.
+    /// Applies finished jobs, given newest first. Returns an input for each node whose last job
+    /// ended or that had a failed job.
     async fn ended(&mut self, jobs: &[JobView]) -> anyhow::Result<Vec<Input>> {
         let mut inputs = Vec::new();
         for job in jobs.iter().rev() {
@@ -223,7 +225,8 @@ impl Driver<'_> {
         Ok(inputs)
     }
 
-    /// Takes up nodes that may have been submitted as these clusters; those that were not, will be.
+    /// Recovers nodes that may have been submitted as these clusters. Those that never reached the
+    /// queue are submitted again.
     pub(super) async fn find(&mut self, nodes: Vec<(usize, Submitted)>) -> anyhow::Result<()> {
         if nodes.is_empty() {
             return Ok(());
@@ -257,7 +260,8 @@ impl Driver<'_> {
     }
 }
 
-/// What a job is worth to its node: 0 is good. As in DAGMan, `success_exit_code` does not change that.
+/// A job's exit value for its node, where 0 is success. As in DAGMan, `success_exit_code` does not
+/// change that.
 fn worth(job: &JobView) -> i32 {
     if job.state == "removed" {
         REMOVED

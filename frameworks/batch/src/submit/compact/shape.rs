@@ -1,15 +1,16 @@
-//! Shortens the rows of a long list, and recognizes them without cutting them.
+//! Shortens the rows of a long list, and matches them without splitting them.
 //!
-//! Most of a long list repeats itself: options, directories, file extensions. A shape moves the
-//! prefix and suffix that each word has in all rows so far into the pattern, so a row holds only the
-//! middles. Every mark stays, even with an empty middle, so the queue checks the same paths.
+//! Most of a long list is repetitive: options, directories, file extensions. A shape moves the
+//! prefix and suffix that each word has in all rows so far into the pattern, so a row holds only
+//! the middles. Every placeholder stays, even with an empty middle, so the queue checks the same
+//! paths.
 
 use std::borrow::Cow;
 
 use super::{WORDS_MAX, is_word, word_length};
 use crate::table;
 
-/// What the words at one position of many rows have in common.
+/// The common prefix and suffix of the words at one position of many rows.
 #[derive(Debug, Clone)]
 pub(super) struct Affixes {
     prefix: String,
@@ -26,7 +27,7 @@ impl Affixes {
         }
     }
 
-    /// Keeps what `word` also has.
+    /// Shortens the affixes to those that `word` also has.
     pub(super) fn narrow(&mut self, word: &str) {
         while !word.starts_with(&self.prefix) {
             self.prefix.pop();
@@ -49,7 +50,7 @@ impl Affixes {
         (prefix, suffix.as_str().trim_start_matches(is_digit))
     }
 
-    /// Mark `index` between the prefix and the suffix.
+    /// The placeholder `index` between the prefix and the suffix.
     pub(super) fn around_mark(&self, index: usize) -> String {
         let (prefix, suffix) = self.split();
         format!("{prefix}{}{suffix}", table::mark(index))

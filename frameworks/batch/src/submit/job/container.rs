@@ -1,4 +1,4 @@
-//! What a submit file says of the container that its jobs run in: universes docker and container.
+//! The submit commands for containers: the docker and container universes.
 
 use std::path::{Path, PathBuf};
 
@@ -18,7 +18,7 @@ use super::{Builder, Reader, require, text};
 use crate::core::container::{JobContainerError, check_network, check_place, check_service};
 use crate::core::outcome::is_inside;
 
-/// Commands that say something of a container alone.
+/// The commands that only apply to containers.
 const OF_CONTAINERS: [Command; 6] = [
     Command::ContainerServiceNames,
     Command::ContainerTargetDir,
@@ -28,21 +28,22 @@ const OF_CONTAINERS: [Command; 6] = [
     Command::MountUnderScratch,
 ];
 
-/// The attribute by which pools with Apptainer take an image: as users write it, and as a macro.
+/// The attribute that specifies an image in pools with Apptainer: as users write it, and as a
+/// macro.
 const SINGULARITY_IMAGE: [&str; 2] = ["+SingularityImage", "my.singularityimage"];
 
 const TRANSFER_CONTAINER: [&str; 1] = ["transfer_container"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Universe {
-    /// An image is run where one is named.
+    /// The job runs in an image only if it names one.
     Vanilla,
     Docker,
     Container,
 }
 
 impl Builder<'_> {
-    /// The container that a job runs in; `None`: it is a process of the agent's machine.
+    /// The container that a job runs in. `None` if it runs directly on the agent's host.
     pub(super) fn read_container(&mut self, reader: &mut Reader<'_, '_>) -> Option<JobContainer> {
         let universe = match reader.text(Command::Universe) {
             Some(_) => reader.value(Command::Universe, universe)?,
@@ -72,7 +73,7 @@ impl Builder<'_> {
         })
     }
 
-    /// Whether an image is named, be it a right one or not.
+    /// Whether the job names an image, valid or not.
     pub(super) fn names_image(reader: &mut Reader<'_, '_>) -> bool {
         names_by_command(reader) || singularity_image(reader).is_some()
     }
@@ -208,7 +209,7 @@ impl Builder<'_> {
         }
     }
 
-    /// Says what is amiss with a job that names no image.
+    /// Reports the errors and warnings for a job that names no image.
     fn without_image(&mut self, reader: &mut Reader<'_, '_>, universe: Universe) {
         let example = match universe {
             Universe::Docker => "docker_image = debian:12",
@@ -228,7 +229,7 @@ impl Builder<'_> {
     }
 }
 
-/// Whether an executable is looked for in the job's SIF or directory image by default.
+/// Whether an executable is by default looked up in the job's SIF or directory image.
 pub(super) fn holds(spec: &JobSpec, executable: &str) -> bool {
     let container = spec.container.as_ref();
     container.is_some_and(|container| is_path(&container.image))
@@ -240,7 +241,7 @@ fn names_by_command(reader: &mut Reader<'_, '_>) -> bool {
     images.into_iter().any(|image| reader.text(image).is_some())
 }
 
-/// The expression of `+SingularityImage`, unless it names nothing.
+/// The expression of `+SingularityImage`, unless it is empty or undefined.
 fn singularity_image(reader: &mut Reader<'_, '_>) -> Option<String> {
     let value = reader.macros.command(&SINGULARITY_IMAGE[1..]);
     let value = reader.keep(value).flatten();
@@ -273,7 +274,7 @@ fn use_transferred(spec: &mut JobSpec, path: &str) {
     }
 }
 
-/// `+WantDocker = true` without an image.
+/// Rejects `+WantDocker = true` and similar attributes without an image.
 fn refuse_wants(reader: &mut Reader<'_, '_>) {
     for name in ["WantDocker", "WantContainer", "WantDockerImage"] {
         let key = format!("my.{}", name.to_ascii_lowercase());
@@ -290,7 +291,7 @@ fn refuse_wants(reader: &mut Reader<'_, '_>) {
     }
 }
 
-/// HTCondor's number of a universe that is not vanilla to it.
+/// HTCondor's number for a universe other than vanilla.
 pub(super) fn number(universe: &str) -> Option<u32> {
     match universe.to_ascii_lowercase().as_str() {
         "scheduler" | "7" => Some(7),
@@ -313,7 +314,7 @@ fn universe(value: &str) -> Result<Universe, SubmitValueError> {
     }
 }
 
-/// The name of an image in a registry, `docker://` before it or not.
+/// Parses the name of an image in a registry, with an optional `docker://` prefix.
 fn image(value: &str) -> Result<String, SubmitImageError> {
     let bare = match value.split_once("://") {
         Some((scheme, name)) if scheme.eq_ignore_ascii_case("docker") => name,
@@ -344,7 +345,7 @@ fn always_pull(value: &str) -> Result<Option<bool>, SubmitValueError> {
     }
 }
 
-/// `None`: a network of the job's own, which is what it gets when nothing is said.
+/// Parses a network name. `None` means the default: a private network for the job.
 fn network(value: &str) -> Result<Option<String>, JobContainerError> {
     let name = unquoted(value);
     match name.to_ascii_lowercase().as_str() {

@@ -1,4 +1,5 @@
-//! Universe parallel: all that a cluster queues is one job, whose nodes start together.
+//! The parallel universe: all `queue` statements of a cluster form one job, whose nodes start
+//! together.
 
 use allotment_proto::allot::{ClusterSubmission, JobParallel, JobSpec, ProcRun};
 
@@ -8,7 +9,7 @@ use super::super::values::unquoted;
 use super::{Builder, Reader};
 use crate::core::NODES_MAX;
 
-/// HTCondor's number for it.
+/// HTCondor's number for the parallel universe.
 pub(super) const PARALLEL: u32 = 11;
 
 impl Builder<'_> {
@@ -41,10 +42,10 @@ impl Builder<'_> {
 #[error("a parallel job needs its own cluster; set `executable` again before other jobs")]
 pub(in crate::submit) struct MixedParallelCluster;
 
-/// Makes one job of a parallel cluster.
+/// Merges a parallel cluster into one job.
 ///
 /// # Errors
-/// It has other jobs, too.
+/// The cluster also contains jobs that are not parallel.
 pub(in crate::submit) fn unite(
     cluster: &mut ClusterSubmission,
 ) -> Result<(), MixedParallelCluster> {

@@ -1,4 +1,4 @@
-//! What decides about a job as it goes on, and what it takes of things that jobs share.
+//! The submit commands for job policies, resource requests and concurrency limits.
 
 use std::path::Path;
 
@@ -14,7 +14,7 @@ use super::super::values::{
 use super::{Builder, Reader, require, text, transfers, variables};
 use crate::core::outcome::is_inside;
 
-/// What a job asks for, by its attribute, and how it is read.
+/// A resource request: its command, its attribute and its parser.
 type Asks = (
     Command,
     &'static str,
@@ -27,7 +27,7 @@ const ASKS: [Asks; 3] = [
     (Command::RequestDisk, "RequestDisk", disk_kib),
 ];
 
-/// What is known of a job that ran, for what it asks the next time.
+/// The attributes of earlier runs that a request expression for the next run can reference.
 const OF_RUNS: [&str; 14] = [
     "DiskUsage",
     "NumHolds",
@@ -106,7 +106,7 @@ impl Builder<'_> {
         };
     }
 
-    /// What it asks of an agent: numbers, or expressions that say one from run to run.
+    /// Reads the resource requests: numbers, or expressions that are evaluated for each run.
     pub(super) fn read_asks(reader: &mut Reader<'_, '_>, spec: &mut JobSpec) {
         let mut own = Ad::default();
         for attribute in spec.attributes.iter().flat_map(|list| &list.items) {
@@ -121,7 +121,7 @@ impl Builder<'_> {
                     .evaluate(own, None, &Surroundings::default());
             value.as_f64().map(|number| number.to_string())
         };
-        // Memory is often reckoned from cores.
+        // Memory is often computed from the number of cores.
         let cores = reader
             .text(Command::RequestCpus)
             .and_then(|said| said.parse().ok());
@@ -191,7 +191,8 @@ impl Builder<'_> {
             .filter(|gpus| *gpus > 0);
     }
 
-    /// Which GPUs will do, by the attributes of their agent; one that says nothing of them is not ruled out.
+    /// Adds the GPU requirements, which are matched against agent attributes. An agent without
+    /// these attributes is not excluded.
     pub(super) fn read_gpus(reader: &mut Reader<'_, '_>, spec: &mut JobSpec) {
         for (name, before) in [
             ("require_gpus", ""),
@@ -258,7 +259,7 @@ impl Builder<'_> {
         spec.output_remaps = (!items.is_empty()).then_some(JobVariables { items });
     }
 
-    /// A grid proxy travels like any input, and the job is told where it is.
+    /// Transfers an X.509 proxy like any input, and sets the job's `X509_USER_PROXY` to its path.
     fn read_proxy(&mut self, reader: &mut Reader<'_, '_>, spec: &mut JobSpec) {
         let named = reader.text(Command::X509UserProxy);
         let wanted = reader.value(Command::UseX509UserProxy, boolean) == Some(true);
@@ -292,7 +293,7 @@ impl Builder<'_> {
     }
 }
 
-/// Either of two conditions will do.
+/// Adds `condition` to a policy with `||`.
 fn also(policies: &mut Vec<(String, String)>, attribute: &str, condition: String) {
     match policies.iter_mut().find(|(known, _)| known == attribute) {
         Some((_, said)) => *said = format!("({said}) || ({condition})"),
@@ -300,7 +301,8 @@ fn also(policies: &mut Vec<(String, String)>, attribute: &str, condition: String
     }
 }
 
-/// `sw_licence, db:2`: names, and how much of each a job takes.
+/// Parses concurrency limits such as `sw_licence, db:2`: names, and the amount of each that a job
+/// consumes.
 pub(in crate::submit) fn limits(value: &str) -> Result<Option<JobVariables>, SubmitValueError> {
     let mut items: Vec<JobVariable> = Vec::new();
     for item in list(unquoted(value)) {

@@ -1,4 +1,4 @@
-//! Files that travel in other ways than in and out: checkpoints, and URLs with their plugins.
+//! The submit commands for special transfers: checkpoints, and URLs with their plugins.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use super::super::values::{boolean, list, unquoted};
 use super::{Builder, Reader, in_sandbox, require, text, variables};
 use crate::core::plugins::{CURL, scheme};
 
-/// A URL as it is; a path or `file://` as an absolute path.
+/// Keeps a URL as it is, and converts a path or a `file://` URL to an absolute path.
 pub(super) fn place(folder: &str, said: &str) -> String {
     let said = said.strip_prefix("file://").unwrap_or(said);
     scheme(said).map_or_else(|| text(&Path::new(folder).join(said)), |_| said.to_owned())
@@ -82,7 +82,7 @@ impl Builder<'_> {
         }
     }
 
-    /// `a,b = one.py; c = other`: they travel with the job's inputs.
+    /// Parses `a,b = one.py; c = other`. The plugins are transferred with the job's inputs.
     fn own_plugins(
         &mut self,
         said: &str,

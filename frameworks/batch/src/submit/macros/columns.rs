@@ -28,8 +28,8 @@ pub(super) struct Tracking {
 }
 
 impl Macros<'_> {
-    /// Runs `build` with `values` in place of the first `columns`. Also returns the columns, with
-    /// what `build` showed about them, and how many random values it drew.
+    /// Runs `build` with `values` in place of the first `columns`. Also returns the columns as
+    /// `build` updated them, and the number of random values that it drew.
     pub(in crate::submit) fn with_columns<T>(
         &self,
         columns: &[Column],
@@ -50,7 +50,7 @@ impl Macros<'_> {
         self.tracking.is_on.get()
     }
 
-    /// Expands one reference, and notes it if its value depends on the job.
+    /// Expands one reference, and records it if its value depends on the job.
     pub(super) fn tracked(
         &self,
         reference: &str,

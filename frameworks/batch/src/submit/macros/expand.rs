@@ -66,7 +66,7 @@ impl Macros<'_> {
                     out.push_str(&value);
                     rest = after;
                 }
-                // No macro: the `$` stands for itself.
+                // Not a macro, so the `$` is literal.
                 None => out.push('$'),
             }
         }
@@ -74,13 +74,14 @@ impl Macros<'_> {
         Ok(out)
     }
 
-    /// Whether `$(inside)` can mean another text for each job.
+    /// Whether `$(inside)` can expand differently for each job.
     fn may_vary(&self, inside: &str) -> bool {
         let name = inside.split(':').next().unwrap_or_default();
         inside.contains('$') || self.live.contains_key(&name.to_ascii_lowercase())
     }
 
-    /// `$$(inside)`; its value where that needs no machine, as in `$$([$(Process) + 1])`.
+    /// Keeps `$$(inside)` for later, or evaluates it now if it needs no machine, as in
+    /// `$$([$(Process) + 1])`.
     fn for_machine(&self, inside: &str) -> String {
         let sum = inside
             .strip_prefix('[')
@@ -95,7 +96,7 @@ impl Macros<'_> {
         format!("$$({inside})")
     }
 
-    /// `$(name)` or `$(name:default)`; `None` when what stands inside is no name.
+    /// Expands `$(name)` or `$(name:default)`. `None` if the content is not a name.
     fn variable(&self, inside: &str, depth: usize) -> Result<Option<String>, MacroExpansionError> {
         let inside = if inside.contains('$') {
             self.expand_at(inside, depth + 1)?
@@ -142,7 +143,7 @@ impl Macros<'_> {
         Ok(self.automatic(&key))
     }
 
-    /// The value of a macro that is defined unless the file defines it.
+    /// The value of a predefined macro, which applies unless the file defines it.
     pub(super) fn automatic(&self, key: &str) -> Option<String> {
         let (year, month, day) = self.world.date();
         match key {
@@ -193,7 +194,7 @@ impl Macros<'_> {
                 match (self.world.variable(name.trim()), default) {
                     (Some(value), _) => value,
                     (None, Some(default)) => default.to_owned(),
-                    // What HTCondor writes.
+                    // The value that HTCondor uses.
                     (None, None) => "UNDEFINED".to_owned(),
                 }
             }
@@ -397,7 +398,7 @@ impl Macros<'_> {
     }
 }
 
-/// What stands in the parentheses that `text` begins with, and what follows them.
+/// Splits `text`, which starts with `(`, into the content of the parentheses and the rest.
 pub(super) fn parenthesized(text: &str) -> Option<(&str, &str)> {
     let inner = text.strip_prefix('(')?;
     let mut open = 0usize;

@@ -1,4 +1,4 @@
-//! Numbers as C's `printf` shows them, for `$INT`, `$REAL` and `$STRING`.
+//! C `printf` formatting, for `$INT`, `$REAL` and `$STRING`.
 
 use super::arith::Number;
 

@@ -1,8 +1,8 @@
-//! Texts cut into pieces, for `$SUBSTR`, `$BASENAME` and `$F`.
+//! String and path helpers for `$SUBSTR`, `$BASENAME` and `$F`.
 
-/// A path in its parts.
+/// The components of a path.
 pub(super) struct Path<'a> {
-    /// With the slash at its end, or empty.
+    /// The directory with its trailing slash, or empty.
     pub(super) folder: &'a str,
     pub(super) name: &'a str,
     /// With its dot, or empty.
@@ -24,14 +24,14 @@ impl<'a> Path<'a> {
     }
 }
 
-/// Without the double quotes around it.
+/// Removes the enclosing double quotes.
 pub(super) fn unquote(text: &str) -> &str {
     let text = text.trim();
     let inner = text.strip_prefix('"').and_then(|t| t.strip_suffix('"'));
     inner.unwrap_or(text)
 }
 
-/// Part of a text, by characters; numbers below 0 count from its end.
+/// A substring, by characters. Negative numbers count from the end.
 pub(super) fn substr(text: &str, start: i64, length: Option<i64>) -> String {
     let chars: Vec<char> = text.chars().collect();
     let len = i64::try_from(chars.len()).unwrap_or(i64::MAX);

@@ -1,4 +1,4 @@
-//! A small language for the queue: each step is a sentence, time moves by the second.
+//! A test harness for the queue. Each step is one input and advances time by one second.
 
 use allotment_batch::core::job::JobKey;
 use allotment_batch::core::{
@@ -153,7 +153,7 @@ impl Queue {
         queue
     }
 
-    /// Stores all records so far in `folder`, and starts another process on it.
+    /// Stores all records so far in `folder`, and restarts the queue from it.
     pub(crate) fn restart(&mut self, folder: &std::path::Path, settings: Settings) {
         let (mut store, _) = Store::open(folder, 100).unwrap();
         let mut records = std::mem::take(&mut self.effects.persist);
@@ -164,7 +164,7 @@ impl Queue {
         *self = Self::with(settings, Store::open(folder, 100).unwrap().1);
     }
 
-    /// The numbers of the events that were logged so far. The records stay.
+    /// The numbers of the events that were logged so far. The records are not consumed.
     pub(crate) fn events(&self) -> String {
         let texts = self
             .effects
@@ -195,7 +195,7 @@ impl Queue {
         })
     }
 
-    /// Offers and returns the tasks that are launched on it.
+    /// Makes an offer and returns the tasks that are launched on it.
     pub(crate) fn offer(&mut self, resources: &str) -> Vec<Task> {
         self.offers += 1;
         self.step(Input::Offers(vec![offer(self.offers, "A1", resources)]));
@@ -218,7 +218,7 @@ impl Queue {
         })
     }
 
-    /// The calls since the last look.
+    /// Takes the calls that were made since this was last called.
     pub(crate) fn calls(&mut self) -> Vec<Call> {
         let mut calls = Vec::new();
         self.effects.then.retain(|effect| match effect {
@@ -276,7 +276,7 @@ impl Queue {
         found
     }
 
-    /// The event-log text since the last look.
+    /// Takes the event-log text that was written since this was last called.
     pub(crate) fn logged(&mut self) -> String {
         let mut text = String::new();
         for record in std::mem::take(&mut self.effects.persist) {

@@ -29,7 +29,7 @@ async fn change(
     visit.define(name, definition, Some(function)).await
 }
 
-/// The same for a change that cannot fail and has no response.
+/// Applies a change that cannot fail and has no response body.
 async fn clear(visit: &Visit, name: &str, edit: impl FnOnce(&mut Definition)) -> Done {
     let edit = |definition: &mut Definition| {
         edit(definition);

@@ -1,18 +1,18 @@
-//! What is answered to a request, before HTTP.
+//! Responses to REST requests, independent of HTTP.
 
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// One answer.
+/// A response to a REST request.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Answer {
     /// The HTTP status.
     pub status: u16,
-    /// JSON; nothing when `None`.
+    /// The JSON body, if any.
     pub body: Option<Value>,
-    /// The deployment that was started: header `Marathon-Deployment-Id`.
+    /// The deployment that was started, for the header `Marathon-Deployment-Id`.
     pub deployment: Option<String>,
-    /// Where what was made can be read: header `Location`.
+    /// The URL of the created object, for the header `Location`.
     pub location: Option<String>,
 }
 
@@ -37,7 +37,7 @@ impl Answer {
         Self::ok(Value::from_iter([(key, value)]))
     }
 
-    /// A status and nothing else.
+    /// A status without a body.
     pub fn empty(status: u16) -> Self {
         Self {
             status,
@@ -47,7 +47,7 @@ impl Answer {
         }
     }
 
-    /// A "no" in Marathon's form: `{"message": …}`.
+    /// An error in Marathon's form: `{"message": …}`.
     pub fn refuse(status: u16, message: impl Into<String>) -> Self {
         Self::json(status, json!({ "message": message.into() }))
     }
@@ -57,8 +57,8 @@ impl Answer {
         Self::refuse(404, format!("App '{app}' does not exist"))
     }
 
-    /// The same with what was taken for nothing, if anything was: `warnings`, a field that Marathon
-    /// does not have and that comes only to who sent something strange.
+    /// Adds the ignored fields as `warnings`, if there are any. Marathon has no such field, so only
+    /// clients that sent something unusual receive it.
     #[must_use]
     pub fn warning(mut self, warnings: &[Warning]) -> Self {
         if let (Some(Value::Object(body)), false) = (&mut self.body, warnings.is_empty()) {
@@ -67,8 +67,8 @@ impl Answer {
         self
     }
 
-    /// What one item of several was refused with, its paths below that of the item; whatever is no
-    /// list of problems comes back.
+    /// Adds the validation errors of one item in a list to `all`, with paths below `item`. Any
+    /// other response is returned as the error.
     pub(in crate::core) fn problems_at(self, item: &str, all: &mut Problems) -> Result<(), Self> {
         let body = self.body.as_ref().filter(|_| self.status == 422);
         let details = body.and_then(|body| body.get("details")?.as_array());
@@ -99,16 +99,16 @@ impl Answer {
     }
 }
 
-/// Something that was given and means nothing here.
+/// A field that was given but is ignored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Warning {
-    /// Where.
+    /// The field's path.
     pub path: String,
-    /// What became of it.
+    /// How the field was treated.
     pub message: String,
 }
 
-/// Everything that is wrong with a body, by path, and what is merely strange.
+/// All errors and warnings for a request body, by path.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Problems {
     shapes: Vec<(String, String)>,
@@ -116,28 +116,28 @@ pub struct Problems {
     warnings: Vec<Warning>,
 }
 
-/// Marathon's message when something has the wrong type.
+/// Marathon's message for a value of the wrong type.
 const INVALID_JSON: &str = "Invalid JSON";
 
-/// More problems than these help nobody.
+/// The maximum number of reported problems. More would not help the user.
 const PROBLEMS_MAX: usize = 50;
 
 impl Problems {
-    /// Something has the wrong type.
+    /// Records a value of the wrong type.
     pub fn shape(&mut self, path: impl Into<String>, error: impl Into<String>) {
         if self.shapes.len() < PROBLEMS_MAX {
             self.shapes.push((path.into(), error.into()));
         }
     }
 
-    /// Something breaks a rule or is not supported.
+    /// Records a value that breaks a rule or is not supported.
     pub fn rule(&mut self, path: impl Into<String>, error: impl Into<String>) {
         if self.rules.len() < PROBLEMS_MAX {
             self.rules.push((path.into(), error.into()));
         }
     }
 
-    /// Something is ignored.
+    /// Records an ignored value.
     pub fn ignored(&mut self, path: impl Into<String>, message: impl Into<String>) {
         if self.warnings.len() < PROBLEMS_MAX {
             self.warnings.push(Warning {
@@ -147,18 +147,18 @@ impl Problems {
         }
     }
 
-    /// What is ignored.
+    /// The warnings about ignored values.
     pub fn into_warnings(self) -> Vec<Warning> {
         self.warnings
     }
 
-    /// Nothing is wrong.
+    /// Whether there are no errors.
     pub fn is_empty(&self) -> bool {
         self.shapes.is_empty() && self.rules.is_empty()
     }
 
-    /// 422 with all details, wrong types first. Marathon tells the types alone, and the rules when
-    /// these are right; so does its message.
+    /// 422 with all details, type errors first. Marathon reports only type errors if there are any,
+    /// and rule violations otherwise, so the message is chosen the same way.
     pub fn answer(self) -> Answer {
         let message = if self.shapes.is_empty() {
             "Object is not valid"

@@ -1,7 +1,7 @@
-//! What a caller may put into a definition: its secrets, its Unix users and its role.
+//! Authorizes the secrets, Unix users and role in a definition.
 //!
 //! These rules see the complete definition, so a partial update cannot reuse what it leaves out.
-//! Permission for the app itself is checked at the edge.
+//! Permission for the app itself is checked in the HTTP layer.
 
 use allotment_framework_sdk::security::{Caller, Denied, Object, Right, teams};
 
@@ -39,7 +39,7 @@ fn check_secrets(caller: &Caller, app: &App) -> Result<(), Denied> {
     })
 }
 
-/// An alias takes the permission to create the app that has this name.
+/// An alias requires the permission to create an app with that name.
 fn check_aliases(caller: &Caller, app: &App) -> Result<(), Denied> {
     app.aliases().iter().try_for_each(|alias| {
         let may = caller.may(
@@ -92,7 +92,7 @@ impl Core {
     }
 }
 
-/// What decides the host account of an app's tasks, besides the app.
+/// The rule that, together with the app, decides the host account of its tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::core) enum Accounts {
     /// The task's user, or else the framework's.

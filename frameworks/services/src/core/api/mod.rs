@@ -1,8 +1,9 @@
 //! The REST API without HTTP.
 //!
-//! - [`request`], [`answer`]: what is asked and answered. `authorize`: permissions that depend on state.
+//! - [`request`], [`answer`]: requests and responses. `authorize`: permissions that depend on
+//!   state.
 //! - `reads`, `writes`: the handlers. `view`, `task_stats`: Marathon's JSON.
-//! - [`why`]: explanations. [`told`]: the event stream's events.
+//! - [`why`]: explanations. [`told`]: the events of the event stream.
 
 pub mod answer;
 pub(super) mod authorize;

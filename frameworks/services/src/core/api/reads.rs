@@ -1,4 +1,4 @@
-//! Requests that only look.
+//! Read-only requests.
 
 use std::collections::BTreeSet;
 
@@ -40,7 +40,7 @@ impl Core {
                 let entries: Vec<Value> = entries.collect();
                 Ok(Answer::ok(json!({ "queue": entries })))
             }
-            // Writes are dispatched before.
+            // Writes were dispatched earlier.
             Request::CreateApp { .. }
             | Request::PutApps { .. }
             | Request::PutApp { .. }
@@ -177,7 +177,7 @@ impl Core {
         Answer::named("tasks", tasks)
     }
 
-    /// An app may be called `why`; then its definition is meant.
+    /// Serves `ID/why`. If an app is itself called `why`, its definition is returned instead.
     fn why_or_app(&mut self, now: Timestamp, id: &str) -> Result<Answer, Answer> {
         let app = format!("{id}/why");
         if self.existing(&app).is_ok() {

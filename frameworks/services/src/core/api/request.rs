@@ -1,8 +1,8 @@
-//! The REST API's grammar: from method, path, query and body to a [`Request`].
+//! Parses the method, path, query and body of a REST request into a [`Request`].
 //!
-//! Pure, so that any path can be tried without HTTP. Marathon's clients are tolerated: doubled
-//! and trailing slashes, booleans in any case, bodies without a content type, unknown query
-//! parameters.
+//! Pure, so that any path can be tested without HTTP. The quirks of Marathon's clients are
+//! tolerated: doubled and trailing slashes, booleans in any case, bodies without a content type,
+//! and unknown query parameters.
 
 mod groups;
 mod pods;
@@ -20,25 +20,25 @@ pub use groups::GroupRequest;
 pub use pods::PodRequest;
 pub use query::{Embed, GroupEmbed, Query};
 
-/// What is asked.
+/// A parsed REST request.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Request {
     /// `GET /v2/apps`
     ListApps {
-        /// Part of the command line.
+        /// A substring of the command line.
         cmd: Option<String>,
-        /// Part of the id.
+        /// A substring of the id.
         id: Option<String>,
         /// A label selector.
         label: Option<String>,
-        /// What to show beside the definitions.
+        /// The data to embed in the definitions.
         embed: Embed,
     },
     /// `GET /v2/apps/{group}/*`
     GroupApps {
         /// The group's path.
         group: String,
-        /// What to show beside the definitions.
+        /// The data to embed in the definitions.
         embed: Embed,
     },
     /// `POST /v2/apps`
@@ -54,41 +54,41 @@ pub enum Request {
         body: Value,
         /// Override locks.
         force: bool,
-        /// Keep what is not given.
+        /// Keep the fields that are not given.
         partial: bool,
         /// Unknown apps are an error.
         must_exist: bool,
     },
     /// `GET /v2/apps/{id}`
     GetApp {
-        /// Which app.
+        /// The app's id.
         id: String,
-        /// What to show beside what always is.
+        /// The data to embed in addition to the default.
         embed: Embed,
     },
     /// `PUT` or `PATCH /v2/apps/{id}`
     PutApp {
-        /// Which app.
+        /// The app's id.
         id: String,
         /// The definition.
         body: Value,
         /// Override locks.
         force: bool,
-        /// Keep what is not given.
+        /// Keep the fields that are not given.
         partial: bool,
         /// An unknown app is an error.
         must_exist: bool,
     },
     /// `DELETE /v2/apps/{id}`
     DeleteApp {
-        /// Which app.
+        /// The app's id.
         id: String,
         /// Override locks.
         force: bool,
     },
     /// `POST /v2/apps/{id}/restart`
     Restart {
-        /// Which app.
+        /// The app's id.
         id: String,
         /// Override locks.
         force: bool,
@@ -100,98 +100,98 @@ pub enum Request {
     },
     /// `DELETE /v2/apps/{id}/tasks`
     KillAppTasks {
-        /// Which app.
+        /// The app's id.
         id: String,
-        /// Only those on this host.
+        /// Kill only the tasks on this host.
         host: Option<String>,
-        /// How.
+        /// The kill options.
         how: KillHow,
     },
     /// `DELETE /v2/apps/{id}/tasks/{task}`
     KillTask {
-        /// Which app.
+        /// The app's id.
         id: String,
-        /// Which task or instance.
+        /// The task or instance id.
         task: String,
-        /// How.
+        /// The kill options.
         how: KillHow,
     },
     /// `GET /v2/apps/{id}/versions`
     Versions {
-        /// Which app.
+        /// The app's id.
         id: String,
     },
     /// `GET /v2/apps/{id}/versions/{version}`
     GetVersion {
-        /// Which app.
+        /// The app's id.
         id: String,
-        /// Which version.
+        /// The version.
         version: String,
     },
     /// `GET /v2/apps/{id}/why`
     Why {
-        /// Which app.
+        /// The app's id.
         id: String,
     },
     /// `GET /v2/why`
     Attention,
     /// `GET /v2/tasks`
     Tasks {
-        /// `running`, `staging`; all when empty.
+        /// `running` or `staging`. All tasks if empty.
         status: BTreeSet<String>,
     },
     /// `POST /v2/tasks/delete`
     DeleteTasks {
-        /// Which tasks or instances.
+        /// The task or instance ids.
         ids: Vec<String>,
-        /// How.
+        /// The kill options.
         how: KillHow,
     },
     /// `GET /v2/deployments`
     Deployments,
     /// `DELETE /v2/deployments/{id}`
     CancelDeployment {
-        /// Which.
+        /// The deployment's id.
         id: String,
-        /// Leave everything as it stands.
+        /// Cancel without rolling back.
         force: bool,
     },
     /// `GET /v2/queue`
     Queue {
-        /// With the latest offer of each agent that was not used.
+        /// Include each agent's latest unused offer.
         unused_offers: bool,
     },
     /// `DELETE /v2/queue/{id}/delay`
     ResetDelay {
-        /// Which app.
+        /// The app's id.
         id: String,
     },
-    /// Whatever is below `/v2/groups`.
+    /// A request below `/v2/groups`.
     Group(GroupRequest),
-    /// Whatever is below `/v2/pods`.
+    /// A request below `/v2/pods`.
     Pod {
-        /// Which pod; `/` for all.
+        /// The pod's id, or `/` for all pods.
         id: String,
-        /// What of it.
+        /// The operation.
         asked: PodRequest,
     },
-    /// A change with `dryRun`: what it would do.
+    /// A change with `dryRun`, which only reports what it would do.
     DryRun {
         /// The change.
         request: Box<Request>,
-        /// Tell more than its steps.
+        /// Report the changes in addition to the deployment's steps.
         changes: bool,
     },
     /// A change on a secured cluster.
     By {
         /// The change.
         request: Box<Request>,
-        /// Who asks for it.
+        /// The authenticated caller.
         caller: allotment_framework_sdk::security::Caller,
     },
 }
 
-/// How tasks are killed.
+/// Options for killing tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct KillHow {
     /// Lower the number of instances.
@@ -203,7 +203,7 @@ pub struct KillHow {
 }
 
 impl Request {
-    /// Whether it changes anything.
+    /// Whether the request changes state.
     pub fn is_write(&self) -> bool {
         match self {
             Self::CreateApp { .. }
@@ -234,10 +234,10 @@ impl Request {
     }
 }
 
-/// Reads a request below `/v2`.
+/// Parses a request below `/v2`.
 ///
 /// # Errors
-/// The answer when the path, the method, the query or the body is not understood.
+/// The response for an invalid path, method, query or body.
 pub fn read(method: &str, path: &str, query: &str, body: &[u8]) -> Result<Request, Answer> {
     let request = read_whole(method, path, query, body)?;
     let query = Query::parse(query);
@@ -253,7 +253,7 @@ pub fn read(method: &str, path: &str, query: &str, body: &[u8]) -> Result<Reques
     if !(is_of_groups && request.is_write() || changes_apps) || !query.flag("dryRun", false)? {
         return Ok(request);
     }
-    // Marathon knows it for groups, and answers with the steps alone.
+    // Marathon supports dry runs for groups, and responds with the steps only.
     let changes = !is_of_groups || query.all("embed").any(|part| part == "changes");
     let request = Box::new(request);
     Ok(Request::DryRun { request, changes })
@@ -347,7 +347,7 @@ fn path_of(parts: &[&str]) -> String {
     format!("/{}", parts.join("/"))
 }
 
-/// Requests below `/v2/apps/…`; `None` when the method does not go with the path.
+/// Parses requests below `/v2/apps/…`. Returns `None` if the path does not allow the method.
 fn read_app(
     method: &str,
     rest: &[&str],
@@ -395,7 +395,8 @@ fn read_app(
             partial: method == "PATCH" || query.flag("partialUpdate", true)?,
             must_exist: method == "PATCH",
         },
-        // Marathon's default here is true: whoever deletes an app does not care what changes it.
+        // Marathon's default here is true: deleting an app overrides any deployment that is
+        // changing it.
         ("DELETE", app) => Request::DeleteApp {
             id: path_of(app),
             force: query.flag("force", true)?,
@@ -431,12 +432,12 @@ fn read_ids(body: &Value) -> Result<Vec<String>, Answer> {
     }
 }
 
-/// The id of an app in a path; a malformed one names no app.
+/// The app id in a path. A malformed id gives 404.
 pub(in crate::core) fn app_id(text: &str) -> Result<AppId, Answer> {
     AppId::parse(text).map_err(|_| Answer::no_app(text))
 }
 
-/// The objects of a body that is an array of them, or one.
+/// The objects of a body that must be an array of objects.
 pub(in crate::core) fn objects(body: &Value) -> Result<Vec<&Map<String, Value>>, Answer> {
     let mut problems = Problems::default();
     let items = match body {

@@ -1,4 +1,4 @@
-//! `embed=taskStats`: how many tasks of an app there are and how old, by their versions.
+//! `embed=taskStats`: the number and age of an app's tasks, grouped by version.
 
 use allotment_framework_sdk::api::TaskState;
 use serde::Serialize;
@@ -8,7 +8,7 @@ use crate::core::Core;
 use crate::core::app::App;
 use crate::core::instance::{Instance, Task};
 
-/// Tasks by how they do.
+/// Task counts by state and health.
 #[derive(Debug, Default, Serialize)]
 pub(in crate::core) struct Counts {
     pub(in crate::core) staged: u32,

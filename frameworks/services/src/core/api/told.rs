@@ -1,4 +1,4 @@
-//! What others hear of apps as it happens: Marathon's event stream, before HTTP.
+//! The events of Marathon's event stream, independent of HTTP.
 
 use allotment_framework_sdk::api::{ExecutorEvent, TaskState, Update};
 use allotment_types::{AgentId, ExecutorId, TaskId};
@@ -12,18 +12,18 @@ use crate::core::instance::{Instance, Task};
 use crate::core::view::steps_view;
 use crate::core::{Core, Effect};
 
-/// One event, without the time at which it is told.
+/// One event, without its timestamp.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Told {
     /// Marathon's name for it, such as `status_update_event`.
     pub kind: &'static str,
-    /// The apps that it tells of; about none when it concerns the framework.
+    /// The apps that the event concerns. Empty if it concerns the framework.
     pub apps: Vec<AppId>,
     /// Its fields.
     pub body: Value,
 }
 
-/// Marathon's word for the state of an instance.
+/// Marathon's name for the state of an instance.
 pub(in crate::core) fn condition(state: TaskState) -> &'static str {
     match state {
         TaskState::TaskStaging => "Staging",
@@ -41,14 +41,15 @@ pub(in crate::core) fn condition(state: TaskState) -> &'static str {
     }
 }
 
-/// What reconciliation repeats is no news.
+/// Whether an update changes the known state. Repeats from reconciliation do not.
 fn is_news(heard: bool, known: TaskState, said: TaskState) -> bool {
     use TaskState as S;
     let is_late = known == S::TaskRunning && matches!(said, S::TaskStaging | S::TaskStarting);
     !(is_late || (heard && known == said))
 }
 
-/// Whether [`Core::tell_shown_state`] tells of this state, earlier or later than the master.
+/// Whether [`Core::tell_shown_state`] publishes this state instead, earlier or later than the
+/// master reports it.
 fn is_told_separately(task: &Task, state: TaskState) -> bool {
     (state == TaskState::TaskRunning && task.traffic.is_hidden)
         || (state == TaskState::TaskKilling && task.traffic.is_withdrawn)
@@ -85,7 +86,7 @@ impl Core {
         self.out.then.push(Effect::Tell(told));
     }
 
-    /// Tells of a task's new state, before it is taken in.
+    /// Publishes a task's new state, before the update is applied.
     pub(in crate::core) fn tell_status(&mut self, app: &AppId, id: &InstanceId, update: &Update) {
         let instance = self.fleets.get(app).and_then(|fleet| fleet.get(id));
         let known = instance.and_then(|i| Some((i, i.task.as_ref()?)));
@@ -102,7 +103,8 @@ impl Core {
         self.tell("status_update_event", vec![app.clone()], body);
     }
 
-    /// Tells of a state that this framework has given a task: it is withdrawn, or ready at last.
+    /// Publishes a state that this framework has given a task: it was withdrawn, or has become
+    /// ready.
     pub(in crate::core) fn tell_shown_state(
         &mut self,
         app: &AppId,
@@ -125,7 +127,7 @@ impl Core {
         self.tell("instance_changed_event", vec![app.clone()], changed);
     }
 
-    /// The same of an instance as a whole.
+    /// Publishes the new state of an instance as a whole.
     pub(in crate::core) fn tell_condition(
         &mut self,
         app: &AppId,
@@ -143,7 +145,7 @@ impl Core {
         self.tell("instance_changed_event", vec![app.clone()], changed);
     }
 
-    /// Tells of the end of a task whose instance was forgotten.
+    /// Publishes the termination of a task whose instance is no longer known.
     pub(in crate::core) fn tell_stranger(&mut self, update: &Update) {
         let named = InstanceId::of_task(update.task.as_str()).filter(|_| update.is_terminal());
         if let Some((app, id, _)) = named
@@ -158,7 +160,7 @@ impl Core {
         }
     }
 
-    /// Passes on what an app's own executor says.
+    /// Publishes a message from an app's custom executor.
     pub(in crate::core) fn tell_executor(
         &mut self,
         agent: &AgentId,
@@ -179,7 +181,7 @@ impl Core {
         }
     }
 
-    /// Tells which health checks an app loses and gets.
+    /// Publishes the health checks that a change removes from an app and adds to it.
     pub(in crate::core) fn tell_checks(&mut self, change: &Change) {
         let [before, after] = [&change.from, &change.to]
             .map(|app| app.as_ref().map_or(&[][..], |app| &app.health_checks));
@@ -200,7 +202,7 @@ impl Core {
         }
     }
 
-    /// Tells that an instance became healthy or ceased to be.
+    /// Publishes that an instance became healthy or unhealthy.
     pub(in crate::core) fn tell_health(&mut self, app: &AppId, id: &InstanceId, alive: bool) {
         let instance = self.fleets.get(app).and_then(|fleet| fleet.get(id));
         let task = instance.and_then(|instance| instance.task.as_ref());
@@ -217,7 +219,7 @@ impl Core {
         self.tell("instance_health_changed_event", vec![app.clone()], changed);
     }
 
-    /// Tells that an instance is killed because it is not healthy.
+    /// Publishes that an instance is killed because it is unhealthy.
     pub(in crate::core) fn tell_unhealthy_kill(&mut self, app: &AppId, id: &InstanceId) {
         let instance = self.fleets.get(app).and_then(|fleet| fleet.get(id));
         let Some((instance, task)) = instance.and_then(|i| Some((i, i.task.as_ref()?))) else {
@@ -237,9 +239,9 @@ impl Core {
         self.tell("unhealthy_instance_kill_event", vec![app.clone()], body);
     }
 
-    /// Tells of a deployment: that it is at a step, has done one, or is over.
+    /// Publishes that a deployment has started a step, completed one, or ended.
     pub(in crate::core) fn tell_deployment(&mut self, kind: &'static str, deployment: &Deployment) {
-        // Old clients ask for both, and Marathon tells neither since 1.8.
+        // Old clients require both fields, although Marathon has sent neither since 1.8.
         let plan = json!({
             "original": {},
             "target": {},
@@ -261,7 +263,8 @@ impl Core {
         self.tell(kind, apps.collect(), body);
     }
 
-    /// Tells that apps were changed, or why they could not be: those of one group, or of the root.
+    /// Publishes that apps were changed, or why the change failed. The event names their common
+    /// group, or else the root.
     pub(in crate::core) fn tell_groups(
         &mut self,
         apps: Vec<AppId>,

@@ -1,4 +1,4 @@
-//! State as Marathon prints it.
+//! Renders state as Marathon's JSON.
 
 use std::net::IpAddr;
 
@@ -14,8 +14,8 @@ use crate::core::request::Embed;
 use crate::core::task_stats::Counts;
 use crate::core::{AppState, Core};
 
-/// A definition, with the legacy `ports` that old clients read; with a network of its own it has
-/// neither these nor `portDefinitions`.
+/// A definition, with the legacy `ports` that old clients read. An app with its own network has
+/// neither `ports` nor `portDefinitions`.
 pub(in crate::core) fn definition(app: &App) -> Map<String, Value> {
     if let Some(pod) = &app.pod {
         return pod.definition(app);
@@ -37,7 +37,7 @@ pub(in crate::core) fn definition(app: &App) -> Map<String, Value> {
 }
 
 impl Core {
-    /// An app as lists and single answers show it.
+    /// An app as list and single-app responses show it.
     pub(in crate::core) fn app_view(&self, state: &AppState, embed: Embed) -> Value {
         let app = &state.spec;
         let mut map = definition(app);
@@ -85,8 +85,8 @@ impl Core {
         Value::Object(map)
     }
 
-    /// The results of readiness checks, and in their form, which clients know, what starting tasks wait
-    /// for.
+    /// The results of readiness checks. The reasons why starting tasks wait are added in the same
+    /// form, because clients already understand it.
     fn starts(&self, app: &AppId) -> Vec<Value> {
         let result = |name: &str, task: &str, ready: bool, said: Option<(u16, &String)>| {
             let mut result = json!({ "name": name, "taskId": task, "ready": ready });
@@ -132,7 +132,7 @@ impl Core {
         results
     }
 
-    /// The answer to the creation of an app.
+    /// The response to the creation of an app.
     pub(in crate::core) fn created_view(&self, id: &AppId, deployment: &str) -> Value {
         let Some(state) = self.apps.get(id) else {
             return Value::Null;
@@ -204,7 +204,7 @@ impl Core {
             .filter(|i| i.task.is_none())
             .count();
         let until = state.backoff.until(now);
-        // Rounded up: what is left is never shown as nothing.
+        // Rounded up, so that a remaining delay is never shown as 0.
         let left = until.map_or(0, |at| at.since(now).as_millis().div_ceil(1000));
         let mut entry = json!({
             "count": count,
@@ -219,7 +219,7 @@ impl Core {
         Some(entry)
     }
 
-    /// What was left of each agent's latest offer that an app could not use.
+    /// The remaining resources of each agent's latest offer that an app could not use.
     fn unused_offers(&self, state: &AppState) -> Vec<Value> {
         let offers = state.funnel.unused().filter_map(|(agent, reason)| {
             let known = self.agents.get(agent)?;
@@ -342,7 +342,7 @@ pub(in crate::core) fn volumes_view(framework: &str, instance: &Instance) -> Val
     volumes.collect()
 }
 
-/// The addresses that a task has: its own, or its agent's.
+/// A task's addresses: its own, or its agent's.
 pub(in crate::core) fn addresses(instance: &Instance, task: &Task) -> Vec<IpAddr> {
     if instance.app.has_own_network() {
         task.own_addresses.clone()

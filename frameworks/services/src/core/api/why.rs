@@ -1,9 +1,9 @@
-//! Why an app does not run as it should, as sentences and numbers.
+//! Explains why an app does not run as it should, in sentences and numbers.
 //!
-//! An app that waits is held against every agent twice: against what the agent has in all (does
-//! it fit any agent at all?) and against what is free there (does it fit now?). The nearest
-//! agent is the one that lacks fewest kinds of resources, then the smallest part of what is
-//! asked, then the first by id.
+//! A waiting app is compared with every agent twice: with the agent's total resources (does it fit
+//! any agent at all?) and with its free resources (does it fit now?). The nearest agent is the one
+//! that is short of the fewest kinds of resources, then of the smallest fraction of the request,
+//! then the first by id.
 
 mod attention;
 mod brief;
@@ -29,24 +29,24 @@ use crate::core::{Core, Link};
 pub(in crate::core) use attention::{Crashes, how};
 pub(in crate::core) use brief::Brief;
 
-/// What an agent has and what of it is free.
+/// An agent's total and free resources.
 #[derive(Debug, Clone, PartialEq)]
 pub struct AgentRoom {
-    /// Its id.
+    /// The agent's id.
     pub id: String,
-    /// Its host name.
+    /// The agent's host name.
     pub hostname: String,
-    /// It takes part in allocation.
+    /// Whether the agent takes part in allocation.
     pub active: bool,
-    /// What constraints see of it.
+    /// The agent's attributes, as constraints see them.
     pub place: Place,
-    /// Everything it has.
+    /// The total resources.
     pub total: Resources,
-    /// What nobody uses and what is only offered.
+    /// The resources that are unused or only offered.
     pub free: Resources,
 }
 
-/// What an agent lacks for one more instance.
+/// The resources and the constraint that keep one more instance off an agent.
 #[derive(Debug, Clone, PartialEq)]
 struct Lack {
     shortfalls: Vec<Shortfall>,
@@ -94,7 +94,8 @@ impl Lack {
         !self.shortfalls.is_empty() && self.shortfalls.iter().all(ports)
     }
 
-    /// Kinds that lack, then thousandths of what is asked that lack in all.
+    /// The number of missing kinds, then the sum of the missing fractions of the request in
+    /// thousandths.
     fn distance(&self) -> (usize, u64) {
         let part = |s: &Shortfall| match (&s.asked, &s.held) {
             (Amount::Scalar(asked), Some(Amount::Scalar(held))) => {
@@ -148,10 +149,10 @@ fn amount(value: &Amount) -> Value {
 }
 
 impl Core {
-    /// Why an app is as it is.
+    /// Explains an app's state.
     ///
     /// # Errors
-    /// 404 when it does not exist.
+    /// 404 if the app does not exist.
     pub(in crate::core) fn explain(&self, now: Timestamp, id: &AppId) -> Result<Answer, Answer> {
         let state = self
             .apps
@@ -307,7 +308,7 @@ impl Core {
         })))
     }
 
-    /// What an app waits for that is deployed after others.
+    /// Explains the wait of an app that is deployed after its dependencies.
     fn explain_held(&self, id: &AppId, runs: bool) -> String {
         let mut all = self.deployments.values();
         let deployment = all.find(|deployment| deployment.locks(id));
@@ -320,8 +321,8 @@ impl Core {
         )
     }
 
-    /// Holds a waiting app against every agent: the verdict, the nearest agent, and what stands in
-    /// the way if anything does.
+    /// Compares a waiting app with every agent. Returns the verdict, the nearest agent, and the
+    /// obstacle if there is one.
     fn explain_room(
         &self,
         app: &App,
@@ -425,7 +426,7 @@ impl Core {
             lack.constraint = self.absence_of(room).or(lack.constraint);
             lack
         });
-        // The master also knows of quotas, reservations, preemption and where volumes are.
+        // The master also knows about quotas, reservations, preemption and the location of volumes.
         let reason = self
             .wait_reason(app.id.as_str())
             .filter(|reason| reason.kind != "no-agent" || app.is_resident());
@@ -480,7 +481,8 @@ impl Core {
         }
     }
 
-    /// What agents have for an app, by its role and region; or why they have nothing, and what to do.
+    /// The agents' resources that an app's role and region can use. If there are none, the error
+    /// has the cause and the advice.
     fn open_to<'a>(
         &self,
         app: &App,
@@ -528,7 +530,7 @@ impl Core {
         Ok(open)
     }
 
-    /// The other instances, for an app that could go to any of `rooms`.
+    /// The app's other instances, for an app that could be placed on any of these agents.
     fn peers_now(&self, app: &App, rooms: &[&AgentRoom]) -> Peers<'_> {
         let mut peers = self.peers(app);
         let could = rooms.iter().filter(|room| {
@@ -552,7 +554,7 @@ impl Core {
         ))
     }
 
-    /// What ends the wait of an app that fits nowhere now.
+    /// The advice for an app that currently fits no agent.
     fn way_out(&self, app: &App, lack: &Lack) -> String {
         let strategy = &app.upgrade_strategy;
         if lack.shortfalls.is_empty() {
@@ -572,7 +574,7 @@ impl Core {
         }
     }
 
-    /// Tells which agents resident instances wait for.
+    /// Adds the agents that resident instances wait for.
     fn explain_homes(&self, id: &AppId, lines: &mut Vec<String>) {
         let waiting = self.fleet(id).filter(|i| i.task.is_none());
         let homes = waiting.filter_map(|i| {
@@ -585,7 +587,7 @@ impl Core {
         lines.extend(homes.take(5));
     }
 
-    /// Tells what starting tasks wait for, if any says so.
+    /// Adds what starting tasks wait for. Returns whether any task reported that.
     fn explain_starts(&self, id: &AppId, lines: &mut Vec<String>) -> bool {
         let tasks = self.fleet(id).filter_map(|i| i.task.as_ref());
         let starts = tasks.filter_map(|task| {
@@ -610,7 +612,7 @@ impl Core {
     }
 }
 
-/// The room that lacks least, and what it lacks.
+/// The agent with the smallest shortfall, and that shortfall.
 fn closest<'a>(
     rooms: &[&'a AgentRoom],
     lack: impl Fn(&AgentRoom) -> Lack,
@@ -619,13 +621,13 @@ fn closest<'a>(
     judged.min_by(|(a, x), (b, y)| a.distance().cmp(&b.distance()).then(x.id.cmp(&y.id)))
 }
 
-/// Apps that are named as those that come first.
+/// The maximum number of names in one explanation.
 const NAMES_MAX: usize = 5;
 
-/// Values of a field that are told; more help nobody.
+/// The maximum number of listed values of a field. More would not help the user.
 const VALUES_MAX: usize = 10;
 
-/// Which constraints no agent satisfies, and what there is instead.
+/// Lists the constraints that no agent satisfies, with the values that agents do have.
 fn unsuited(app: &App, rooms: &[&AgentRoom]) -> Vec<String> {
     let lonely = Peers::default();
     let unmet = app.constraints.iter().filter(|constraint| {
@@ -678,7 +680,7 @@ fn unsuited(app: &App, rooms: &[&AgentRoom]) -> Vec<String> {
     lines
 }
 
-/// What one instance asks, for people.
+/// One instance's request, for display.
 fn asked(app: &App) -> String {
     let mut text = app.scalars().to_string();
     let required = ports::required(app);

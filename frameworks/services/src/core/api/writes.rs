@@ -1,4 +1,4 @@
-//! Requests that change something.
+//! Requests that change state.
 
 use allotment_types::Timestamp;
 use serde_json::{Map, Value, json};
@@ -88,7 +88,7 @@ impl Core {
         Ok(answer.warning(&warnings))
     }
 
-    /// Apps and groups share one tree: no app may lie below another, or be a group.
+    /// Apps and groups share one tree: an app may not be below another app, or have a group's path.
     pub(in crate::core) fn check_path(&self, id: &AppId) -> Result<(), Answer> {
         let mut above = id.group().and_above();
         let above = above.find(|path| self.apps.contains_key(path.as_str()));
@@ -161,7 +161,7 @@ impl Core {
         let empty = Map::new();
         let (target, mut warnings) = match body {
             Value::Object(map) => self.target(&id, map, partial, must_exist)?,
-            // Refused there, with the sentence for something that is no object.
+            // The parser rejects this with its message for a value that is not an object.
             other => {
                 parse::app(other, Some(&id), &self.settings.role)?;
                 self.target(&id, &empty, partial, must_exist)?
@@ -176,7 +176,8 @@ impl Core {
         Ok(answer.warning(&warnings))
     }
 
-    /// What a definition or a part of one makes of an app, and what of it is ignored.
+    /// The target state that a complete or partial definition gives an app, with warnings about
+    /// ignored fields.
     fn target(
         &self,
         id: &AppId,
@@ -352,7 +353,7 @@ impl Core {
         right.then(|| (app.clone(), id))
     }
 
-    /// Kills instances; with `scale` answers with the deployment.
+    /// Kills instances. With `scale`, returns the response for the resulting deployment.
     pub(in crate::core) fn kill(
         &mut self,
         now: Timestamp,
@@ -418,7 +419,7 @@ impl Core {
         let apps: Vec<AppId> = undoing.iter().map(|(app, _)| app.clone()).collect();
         let groups = self.groups_before(number);
         let mut begun = self.change_all(now, undoing, groups, true)?;
-        // Undoing what changed nothing starts no deployment that would replace it.
+        // Undoing a deployment that changed nothing starts no deployment that would replace it.
         self.cancel(number);
         if begun.id == id {
             begun = self.new_deployment(now);

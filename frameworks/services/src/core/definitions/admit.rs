@@ -1,4 +1,5 @@
-//! Rules for a definition that take more than itself: settings, what it was, what others are.
+//! Validation that needs more than the definition itself: the settings, the app's current version,
+//! and other apps.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,7 @@ use crate::core::id::AppId;
 use crate::core::{Core, group};
 
 impl Core {
-    /// Refuses what could not run here, and settles the role of the rest.
+    /// Rejects an app that could not run here, and otherwise determines its role.
     pub(in crate::core) fn admit(&self, app: &mut App, enforces_role: bool) -> Result<(), Answer> {
         let present = self.apps.get(&app.id).map(|state| &*state.spec);
         self.check_kind(&app.id, app.kind())?;
@@ -35,7 +36,7 @@ impl Core {
         self.check_kept_volumes(app, present)
     }
 
-    /// What was accepted of these apps although it may keep them from running.
+    /// Warnings about accepted settings that may keep these apps from running.
     pub(in crate::core) fn warnings_about<'a>(
         &self,
         apps: impl Iterator<Item = &'a AppId> + Clone,
@@ -52,7 +53,7 @@ impl Core {
             .collect()
     }
 
-    /// An app does not become a pod, nor a pod an app.
+    /// Rejects turning an app into a pod or a pod into an app.
     pub(in crate::core) fn check_kind(&self, id: &AppId, kind: &str) -> Result<(), Answer> {
         match self.apps.get(id).map(|state| state.spec.kind()) {
             Some(other) if other != kind => Err(Answer::invalid(
@@ -65,7 +66,8 @@ impl Core {
         }
     }
 
-    /// Refuses persistent volumes where none can be kept, and other ones than the app has already.
+    /// Rejects persistent volumes if there is no role to reserve them for, and any change of an
+    /// app's existing ones.
     fn check_kept_volumes(&self, app: &App, present: Option<&App>) -> Result<(), Answer> {
         fn kept(app: &App) -> BTreeMap<&str, &Persistent> {
             app.kept_volumes().collect()
@@ -88,7 +90,8 @@ impl Core {
         Err(Answer::invalid(at, sentence))
     }
 
-    /// Refuses changes that are right one by one: an app below another, two users of one volume.
+    /// Rejects changes that are valid individually but conflict: an app below another, or two users
+    /// of one exclusive volume.
     pub(in crate::core) fn check_together(&self, real: &[(AppId, Target)]) -> Result<(), Answer> {
         let changed: BTreeSet<&AppId> = real.iter().map(|(id, _)| id).collect();
         let new: BTreeMap<&str, &App> = real

@@ -1,4 +1,4 @@
-//! What a container or an executor asks for, and what it may use beyond that.
+//! The resource requests and limits of a container or an executor.
 
 use std::collections::BTreeMap;
 
@@ -7,19 +7,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::app::amount;
 
-/// What is asked for.
+/// A resource request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Amounts {
     /// Cores.
     #[serde(with = "amount")]
     pub cpus: Fixed,
-    /// MiB.
+    /// Memory in MiB.
     #[serde(with = "amount")]
     pub mem: Fixed,
-    /// MiB.
+    /// Disk in MiB.
     #[serde(with = "amount")]
     pub disk: Fixed,
-    /// Absent of an executor.
+    /// Absent for an executor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gpus: Option<u32>,
 }
@@ -41,7 +41,7 @@ impl Amounts {
         gpus: None,
     };
 
-    /// Both together.
+    /// The sum of both requests.
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
         Self {
@@ -56,7 +56,7 @@ impl Amounts {
         }
     }
 
-    /// As an offer holds them.
+    /// The request as offer resources.
     pub fn resources(self) -> Resources {
         let scalars = Resources::cpus_mem(self.cpus, self.mem).with_scalar(Name::DISK, self.disk);
         match self.gpus {
@@ -69,11 +69,11 @@ impl Amounts {
 /// `resourceLimits`, by the resource's name.
 pub type Limits = BTreeMap<String, Limit>;
 
-/// How much may be used while the agent has it to spare.
+/// How much a container may use while the agent has spare capacity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Limit {
-    /// All there is.
+    /// No limit.
     Unlimited,
     /// Cores or MiB.
     #[serde(untagged)]
@@ -81,7 +81,7 @@ pub enum Limit {
 }
 
 impl Limit {
-    /// As Mesos says it.
+    /// The limit as Mesos encodes it.
     pub fn as_f64(self) -> f64 {
         match self {
             Self::Unlimited => f64::INFINITY,

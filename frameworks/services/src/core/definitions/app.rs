@@ -1,7 +1,7 @@
-//! What an app is: Marathon's definition, complete and normalized.
+//! An app: Marathon's definition, complete and normalized.
 //!
-//! The fields print in Marathon's names, and the same form is kept in the store. How a
-//! definition is read from a user and what is refused is told in `parse`.
+//! The fields serialize under Marathon's names, and the store uses the same form. `parse` describes
+//! how a user's definition is read and validated.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,63 +21,64 @@ use crate::core::secret::{Secret, Variable};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct App {
-    /// Its absolute path.
+    /// The app's absolute path.
     pub id: AppId,
-    /// Roles whose resources it takes; all when absent.
+    /// The roles whose resources the app accepts. All if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub accepted_resource_roles: Option<Vec<String>>,
-    /// Instead of `cmd` a program and its arguments; with an image, arguments of its program.
+    /// A program and its arguments, as an alternative to `cmd`. With an image, the arguments of its
+    /// entrypoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub args: Option<Vec<String>>,
-    /// Growth of the launch delay with each failure.
+    /// The factor by which the launch delay grows with each failure.
     pub backoff_factor: f64,
     /// The launch delay after the first failure.
     pub backoff_seconds: u64,
-    /// What the agent finds out about an instance, without judging it.
+    /// A check that the agent runs and reports, without acting on the result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<Check>,
-    /// Its group is closed to other teams' containers. Not part of the API.
+    /// The app's group is closed to other teams' containers. Not part of the API.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub closed: bool,
     /// A line for `/bin/sh -c`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cmd: Option<String>,
-    /// Where instances may go.
+    /// Placement constraints.
     pub constraints: Vec<Constraint>,
-    /// What they run in; absent for a command of the machine.
+    /// The container. Absent for a command that runs on the host's file system.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub container: Option<Container>,
     /// Cores of one instance.
     #[serde(with = "amount")]
     pub cpus: Fixed,
-    /// Paths of apps and groups that are deployed before it.
+    /// Paths of apps and groups that are deployed before this app.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dependencies: Vec<String>,
     /// MiB of disk of one instance.
     #[serde(with = "amount")]
     pub disk: Fixed,
-    /// Environment variables; they win over generated ones.
+    /// Environment variables, which override generated ones.
     pub env: BTreeMap<String, Variable>,
-    /// The path of a program that runs the tasks; empty: the agent does.
+    /// The path of a custom executor. If empty, the agent runs the tasks itself.
     pub executor: String,
-    /// What an instance takes in addition, for its executor.
+    /// Additional resources for an instance's executor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub executor_resources: Option<Amounts>,
-    /// Files to bring into the sandbox first.
+    /// Files to fetch into the sandbox before the start.
     pub fetch: Vec<Fetch>,
-    /// GPUs of one instance; the agent says which.
+    /// GPUs of one instance. The agent chooses the devices.
     pub gpus: u32,
-    /// How to tell whether an instance does its work.
+    /// The health checks.
     pub health_checks: Vec<HealthCheck>,
     /// Its team's Unix account, if the app's author may not use the one that it would otherwise
     /// have on the host. Not part of the API.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_user: Option<String>,
-    /// What the image's tag meant when it was asked, so that all instances run the same. Never
-    /// shown: it is not Marathon's.
+    /// The digest to which the image's tag was resolved, so that all instances run the same image.
+    /// Never shown, because Marathon has no such field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image_digest: Option<String>,
-    /// How many are wanted.
+    /// The desired number of instances.
     pub instances: u32,
     /// Which instances a scale-down kills first.
     pub kill_selection: KillSelection,
@@ -88,12 +89,13 @@ pub struct App {
     /// MiB of memory of one instance.
     #[serde(with = "amount")]
     pub mem: Fixed,
-    /// What an instance is connected to: one network.
+    /// The network of an instance. There is exactly one.
     pub networks: Vec<Network>,
-    /// Present if this is a pod: amounts, ports and health checks are then those of all its containers.
+    /// Present if this is a pod. Resources, ports and health checks are then those of all its
+    /// containers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod: Option<Pod>,
-    /// The host ports of one instance on the host's network; none on another.
+    /// The host ports of one instance on the host's network. Empty on other networks.
     pub port_definitions: Vec<PortDefinition>,
     /// When a new instance counts as ready.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -103,31 +105,31 @@ pub struct App {
     pub residency: Option<Residency>,
     /// Whether host ports must be those of the definitions.
     pub require_ports: bool,
-    /// What an instance may use beyond what it asks.
+    /// The limits up to which an instance may exceed its request.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub resource_limits: Limits,
-    /// The role it runs in.
+    /// The role that the app runs in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<String>,
-    /// The secrets that it uses, by the names that it has for them.
+    /// The secrets that the app uses, by its local names for them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<String, Secret>,
-    /// From SIGTERM to SIGKILL; the agent's default when absent.
+    /// The time from SIGTERM to SIGKILL. The agent's default if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task_kill_grace_period_seconds: Option<u64>,
     /// Whether its process has a terminal, for `allot task attach`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub tty: bool,
-    /// What to do about instances on agents that cannot be reached.
+    /// The policy for instances on unreachable agents.
     pub unreachable_strategy: Unreachable,
     /// How a new configuration replaces the old one.
     pub upgrade_strategy: UpgradeStrategy,
-    /// The Unix user; the framework's when absent.
+    /// The Unix user. The framework's if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// When this definition was made.
+    /// When this definition was created.
     pub version: Version,
-    /// When what of it was last changed.
+    /// When the app was last scaled and last reconfigured.
     pub version_info: VersionInfo,
 }
 
@@ -137,21 +139,21 @@ pub struct App {
 pub struct VersionInfo {
     /// The last change of the number of instances.
     pub last_scaling_at: Version,
-    /// The last change of anything else; instances launched before are outdated.
+    /// The last change of anything else. Instances launched earlier are outdated.
     pub last_config_change_at: Version,
 }
 
-/// A file to bring into the sandbox.
+/// A file to fetch into the sandbox.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Fetch {
     /// `file:///path`, `/path` or `http://…`.
     pub uri: String,
-    /// Whether archives would be unpacked; archives are refused while that is not supported.
+    /// Whether an archive is extracted.
     pub extract: bool,
-    /// Make it executable.
+    /// Whether the file is made executable.
     pub executable: bool,
-    /// Always false.
+    /// Whether the agent's fetcher cache is used.
     pub cache: bool,
     /// Name in the sandbox.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -163,34 +165,34 @@ pub struct Fetch {
 pub struct PortDefinition {
     /// Free-form.
     pub labels: BTreeMap<String, String>,
-    /// Makes `PORT_<NAME>`.
+    /// The port's name, which sets the variable `PORT_<NAME>`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// The service port, unique in the cluster when it was assigned; with `requirePorts` the
-    /// host port.
+    /// The service port, unique in the cluster if it was assigned automatically. With
+    /// `requirePorts`, the host port.
     pub port: u16,
     /// `tcp`, `udp` or `udp,tcp`.
     pub protocol: String,
 }
 
-/// How to tell whether an instance does its work.
+/// A health check of an instance.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct HealthCheck {
     /// Failures are ignored for this long after the start, until the first success.
     pub grace_period_seconds: u64,
-    /// For COMMAND: what to run beside the instance.
+    /// For COMMAND: the command to run in the instance's container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub command: Option<CheckCommand>,
-    /// For HTTP: answers 100 to 199 change nothing.
+    /// For HTTP: responses with status 100 to 199 are ignored.
     #[serde(default)]
     pub ignore_http1xx: bool,
-    /// `IPv6` where the agent asks over that.
+    /// `IPv6` if the agent checks over IPv6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ip_protocol: Option<String>,
-    /// Between two checks.
+    /// The interval between two checks.
     pub interval_seconds: u64,
-    /// So many failures in a row kill the instance; 0 never.
+    /// The number of consecutive failures that kills the instance. 0 means never.
     pub max_consecutive_failures: u32,
     /// For HTTP.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -198,40 +200,40 @@ pub struct HealthCheck {
     /// A fixed port instead of one of the instance's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
-    /// Which of the instance's ports.
+    /// The index of the instance's port to check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port_index: Option<usize>,
-    /// How to ask.
+    /// The protocol of the check.
     pub protocol: CheckProtocol,
-    /// An answer that takes longer is a failure.
+    /// A response that takes longer is a failure.
     pub timeout_seconds: u64,
-    /// From the start of the instance to the first check; for those that agents perform.
+    /// The time from the instance's start to the first check, for checks that agents perform.
     pub delay_seconds: u64,
 }
 
-/// What a new instance answers when it is ready; it is asked until then.
+/// An HTTP check that is repeated on a new instance until it reports that it is ready.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ReadinessCheck {
-    /// What results are called.
+    /// The name under which results are reported.
     pub name: String,
     /// `HTTP` or `HTTPS`.
     pub protocol: String,
-    /// What is asked for.
+    /// The request path.
     pub path: String,
-    /// At which of the app's ports.
+    /// The name of the app's port to check.
     pub port_name: String,
-    /// Between two questions.
+    /// The interval between two checks.
     pub interval_seconds: u64,
-    /// An answer that takes longer is none.
+    /// A response that takes longer is a failure.
     pub timeout_seconds: u64,
-    /// The answers that mean yes.
+    /// The status codes that mean ready.
     pub http_status_codes_for_ready: Vec<u16>,
-    /// Kept as it was given: the latest answer is always told.
+    /// Stored as given, but without effect: the latest response is always reported.
     pub preserve_last_response: bool,
 }
 
-/// A command that exits with 0 when all is well.
+/// A command that exits with 0 if the instance is healthy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckCommand {
     /// A line for the shell. With `argv`, the same words in quotes.
@@ -241,33 +243,33 @@ pub struct CheckCommand {
     pub argv: Vec<String>,
 }
 
-/// How health is asked.
+/// The protocol of a health check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum CheckProtocol {
     /// `GET path`; 200 to 399 is healthy.
     Http,
-    /// The same over TLS, with whatever certificate.
+    /// The same over TLS, without verifying the certificate.
     Https,
-    /// A connection is healthy.
+    /// An accepted connection is healthy.
     Tcp,
     /// Exit code 0 is healthy. The agent runs it in the instance's container.
     Command,
-    /// As HTTP, asked by the agent over the loopback address.
+    /// As HTTP, but performed by the agent over loopback.
     MesosHttp,
-    /// The same over TLS, with whatever certificate.
+    /// The same over TLS, without verifying the certificate.
     MesosHttps,
-    /// As TCP, asked by the agent over the loopback address.
+    /// As TCP, but performed by the agent over loopback.
     MesosTcp,
 }
 
 impl CheckProtocol {
-    /// Whether the agent asks, and not this framework.
+    /// Whether the agent performs the check, instead of this framework.
     pub const fn is_asked_by_agent(self) -> bool {
         !matches!(self, Self::Http | Self::Https | Self::Tcp)
     }
 
-    /// Whether it asks for a path.
+    /// Whether the check requests a path.
     pub const fn has_path(self) -> bool {
         matches!(
             self,
@@ -287,12 +289,12 @@ pub enum KillSelection {
     OldestFirst,
 }
 
-/// What to do about instances on agents that cannot be reached.
+/// The policy for instances on unreachable agents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unreachable {
-    /// Wait for ever.
+    /// Wait indefinitely.
     Disabled,
-    /// Replace, then forget.
+    /// Replace the instance, and later forget it.
     After {
         /// Seconds until a replacement is launched.
         inactive: u64,
@@ -351,18 +353,18 @@ pub struct UpgradeStrategy {
 }
 
 impl UpgradeStrategy {
-    /// The fewest healthy instances out of `instances`.
+    /// The minimum number of healthy instances out of `instances`.
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
         reason = "the share is between 0 and 1"
     )]
     pub fn healthy_min(&self, instances: u32) -> u32 {
-        // A hair less, so that 0.7 × 10 is 7 and not 8 through binary rounding.
+        // Subtract an epsilon, so that binary rounding does not turn 0.7 × 10 into 8.
         (f64::from(instances) * self.minimum_health_capacity - 1e-9).ceil() as u32
     }
 
-    /// The most instances at once.
+    /// The maximum number of concurrent instances.
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
@@ -385,17 +387,17 @@ impl App {
         first.map_or(NetworkMode::Host, |network| network.mode)
     }
 
-    /// Whether its ports are those of a network of its own.
+    /// Whether the app has its own network namespace, and therefore port mappings.
     pub fn has_own_network(&self) -> bool {
         self.network() != NetworkMode::Host
     }
 
-    /// Whether others reach an instance by its own address and not by its agent's.
+    /// Whether clients reach an instance at its own address instead of its agent's.
     pub fn has_own_address(&self) -> bool {
         self.network() == NetworkMode::Container
     }
 
-    /// The ports of a network of its own.
+    /// The port mappings of an app with its own network.
     pub fn port_mappings(&self) -> &[PortMapping] {
         let container = self.container.as_ref();
         let mappings = container.and_then(|c| c.port_mappings.as_deref());
@@ -407,14 +409,14 @@ impl App {
         self.port_definitions.len() + self.port_mappings().len()
     }
 
-    /// The service ports; 0 for one that is not assigned yet.
+    /// The service ports, with 0 for one that is not assigned yet.
     pub fn service_ports(&self) -> Vec<u16> {
         let definitions = self.port_definitions.iter().map(|d| d.port);
         let mappings = self.port_mappings().iter().map(|m| m.service_port);
         definitions.chain(mappings).collect()
     }
 
-    /// The same, to assign them.
+    /// Mutable access to the service ports, for assigning them.
     pub fn service_ports_mut(&mut self) -> impl Iterator<Item = &mut u16> {
         let definitions = self.port_definitions.iter_mut().map(|d| &mut d.port);
         let container = self.container.iter_mut();
@@ -422,15 +424,18 @@ impl App {
         definitions.chain(mappings.map(|m| &mut m.service_port))
     }
 
-    /// Which health check the agent makes, one for each task: the first that is meant for it, else
-    /// the first whose port is not published, which from outside may be out of reach.
+    /// The index of the one health check that the agent performs for each task.
+    ///
+    /// This is the first check with an agent protocol. Otherwise it is the first whose port is not
+    /// published, because that may be unreachable from outside.
     pub fn agents_check(&self) -> Option<usize> {
         let checks = &self.health_checks;
         let meant = checks.iter().position(|c| c.protocol.is_asked_by_agent());
         meant.or_else(|| checks.iter().position(|c| !self.publishes_port_of(c)))
     }
 
-    /// Whether the agent makes the health check of this number; of a pod it makes all.
+    /// Whether the agent performs the health check with this index. For a pod it performs all of
+    /// them.
     pub fn is_agents_check(&self, number: usize) -> bool {
         self.pod.is_some() || self.agents_check() == Some(number)
     }
@@ -445,12 +450,12 @@ impl App {
         }
     }
 
-    /// What one instance asks, ports aside.
+    /// The resources that one instance requests, excluding ports.
     pub fn scalars(&self) -> Resources {
         self.amounts().resources()
     }
 
-    /// The same, one by one.
+    /// The same, as separate amounts.
     pub fn amounts(&self) -> Amounts {
         let own = Amounts {
             cpus: self.cpus,
@@ -461,18 +466,18 @@ impl App {
         self.executor_resources.map_or(own, |more| own.plus(more))
     }
 
-    /// `app` or `pod`, as answers call it.
+    /// `app` or `pod`, as responses name it.
     pub fn kind(&self) -> &'static str {
         if self.pod.is_some() { "pod" } else { "app" }
     }
 
-    /// Where a secret of this name is kept.
+    /// The source path of the secret with this name.
     pub fn source_of<'a>(&'a self, secret: &'a str) -> &'a str {
         let kept = self.secrets.get(secret);
         kept.map_or(secret, |kept| &kept.source)
     }
 
-    /// Whether the two are the same to a user: everything but the version.
+    /// Whether the two definitions are equal except for the version.
     pub fn same_as(&self, other: &Self) -> bool {
         self.instances == other.instances && self.same_config(other)
     }
@@ -487,7 +492,7 @@ impl App {
         *self == twin
     }
 
-    /// The launch delay after the first failure, at least a millisecond so that a factor acts.
+    /// The launch delay after the first failure.
     pub fn backoff(&self) -> Duration {
         Duration::from_secs(self.backoff_seconds)
     }

@@ -1,6 +1,6 @@
-//! Placement constraints: which offers an app accepts for reasons other than amounts.
+//! Placement constraints: the conditions other than resources under which an app accepts an offer.
 //!
-//! Operators follow Marathon; GROUP_BY is told in `spread`.
+//! The operators follow Marathon. `spread` describes GROUP_BY.
 
 mod error;
 
@@ -15,7 +15,7 @@ use crate::core::spread::{Spread, groups};
 
 pub use error::{ConstraintParseError, ConstraintViolation};
 
-/// How a field is judged.
+/// A constraint's operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operator {
     /// No two instances share a value.
@@ -24,13 +24,13 @@ pub enum Operator {
     Cluster,
     /// Instances are spread evenly over values.
     GroupBy,
-    /// At most so many instances share a value.
+    /// At most a given number of instances share a value.
     MaxPer,
     /// The value matches a regular expression in full.
     Like,
     /// The value does not match, or is missing.
     Unlike,
-    /// The value is this.
+    /// The value equals the given one.
     Is,
 }
 
@@ -62,14 +62,14 @@ impl Operator {
     }
 }
 
-/// `["hostname", "UNIQUE"]`.
+/// A placement constraint, such as `["hostname", "UNIQUE"]`.
 #[derive(Debug, Clone)]
 pub struct Constraint {
     /// `hostname`, `@hostname`, `@region`, `@zone` or an agent attribute.
     pub field: String,
-    /// How it is judged.
+    /// The operator.
     pub operator: Operator,
-    /// What with.
+    /// The operator's argument.
     pub value: Option<String>,
     regex: Option<Regex>,
 }
@@ -82,17 +82,17 @@ impl PartialEq for Constraint {
 
 impl Eq for Constraint {}
 
-/// As the value of GROUP_BY: as many values as there are instances.
+/// The GROUP_BY argument that means as many values as there are instances.
 const EACH_ITS_OWN: &str = "inf";
 
-/// Compiled expressions stay below this many bytes, so that no definition can take all memory.
+/// The size limit of a compiled expression in bytes, so that no definition can exhaust memory.
 const REGEX_LEN_MAX: usize = 256 * 1024;
 
 impl Constraint {
-    /// Checks a constraint from outside.
+    /// Parses and validates a constraint.
     ///
     /// # Errors
-    /// A sentence when the operator is unknown, its value is missing, superfluous or malformed.
+    /// The operator is unknown, or its value is missing, superfluous or malformed.
     pub fn new(parts: &[String]) -> Result<Self, ConstraintParseError> {
         let (field, operator, value) = match parts {
             [field, operator] => (field, operator, None),
@@ -167,7 +167,7 @@ impl Constraint {
         parts
     }
 
-    /// Whether LIKE or UNLIKE lets a value pass.
+    /// Whether LIKE or UNLIKE accepts a value.
     pub(in crate::core) fn allows(&self, value: &str) -> bool {
         let matches = self.regex.as_ref().is_some_and(|own| own.is_match(value));
         matches == (self.operator == Operator::Like)
@@ -183,10 +183,10 @@ impl Constraint {
         self.operator == Operator::Cluster && self.value.as_deref().is_none_or(str::is_empty)
     }
 
-    /// Judges `place`, given where the other instances are.
+    /// Evaluates the constraint for an agent, given where the other instances are.
     ///
     /// # Errors
-    /// What stands against it, in words.
+    /// The reason why the agent is rejected.
     pub fn judge<'a>(
         &'a self,
         place: &'a Place,
@@ -264,7 +264,7 @@ impl Constraint {
         }
     }
 
-    /// The most instances that may share a value of the field.
+    /// The maximum number of instances that may share a value of the field.
     pub(in crate::core) fn most_per_value(&self) -> Option<u32> {
         match self.operator {
             Operator::MaxPer => self.number(),
@@ -300,17 +300,17 @@ impl<'de> Deserialize<'de> for Constraint {
     }
 }
 
-/// What constraints can see of an agent: field to value, `hostname` among them.
+/// The fields of an agent that constraints can refer to, including `hostname`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Place(BTreeMap<String, String>);
 
 impl Place {
-    /// The place of an offer's agent.
+    /// The fields of an offer's agent.
     pub fn of(offer: &allotment_framework_sdk::Offer) -> Self {
         Self::new(&offer.hostname, &offer.attributes).within(offer.domain.as_ref())
     }
 
-    /// The place with this host name and these attributes; the first of a name counts.
+    /// The fields for this host name and these attributes. The first attribute with a name wins.
     pub fn new(hostname: &str, attributes: &[Attribute]) -> Self {
         let mut fields = BTreeMap::new();
         for attribute in attributes {
@@ -322,7 +322,7 @@ impl Place {
         Self(fields)
     }
 
-    /// The place with this host name and attributes written `name:value`.
+    /// The fields for this host name and attributes written as `name:value`.
     pub fn from_texts(hostname: &str, attributes: &[String]) -> Self {
         let mut fields = BTreeMap::new();
         for (name, value) in attributes.iter().filter_map(|a| a.split_once(':')) {
@@ -334,7 +334,7 @@ impl Place {
         Self(fields)
     }
 
-    /// The same place within a region and a zone.
+    /// Adds the region and zone of a fault domain.
     #[must_use]
     pub fn within(mut self, domain: Option<&FaultDomain>) -> Self {
         if let Some(domain) = domain {
@@ -344,8 +344,8 @@ impl Place {
         self
     }
 
-    /// The same with what another look at this place told of its region and zone: not everybody who
-    /// describes agents knows these.
+    /// Adds the region and zone from another description of the same agent, because not every
+    /// source of agent data has them.
     #[must_use]
     pub fn and_domain_of(mut self, other: &Self) -> Self {
         for field in ["@region", "@zone"] {
@@ -365,7 +365,7 @@ impl Place {
             .map(|(field, value)| (field.as_str(), value.as_str()))
     }
 
-    /// The same place with only these fields.
+    /// A copy with only these fields.
     #[must_use]
     pub fn only<'a>(&self, fields: impl Iterator<Item = &'a str>) -> Self {
         let kept = fields.filter_map(|field| Some((field.to_owned(), self.get(field)?.to_owned())));
@@ -406,9 +406,9 @@ fn attribute_text(value: &AttributeValue) -> String {
 /// The other instances of an app, as constraints see them.
 #[derive(Debug, Default)]
 pub struct Peers<'a> {
-    /// Where they are.
+    /// The agents that they run on.
     pub places: Vec<&'a Place>,
-    /// How full the values of GROUP_BY fields are; empty: GROUP_BY aside.
+    /// The instance counts per value of the GROUP_BY fields. If empty, GROUP_BY is ignored.
     pub spread: Spread,
 }
 

@@ -1,7 +1,7 @@
-//! What an app says of its container: image, volumes, networks and published ports.
+//! An app's container: image, volumes, networks and published ports.
 //!
-//! Like [`crate::core::app`] these are Marathon's fields, complete and normalized; `container_info` says
-//! what an agent is told of them.
+//! As in [`crate::core::app`], these are Marathon's fields, complete and normalized.
+//! `container_info` converts them for the agent.
 
 use std::collections::BTreeMap;
 
@@ -9,34 +9,34 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::constraint::Constraint;
 
-/// What an instance runs in beside the machine itself.
+/// The container in which an instance runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Container {
-    /// In whose words the rest is meant.
+    /// The containerizer whose conventions the other fields follow.
     #[serde(rename = "type")]
     pub engine: Engine,
-    /// Its image; the machine's own files when absent.
+    /// The image. If absent, the container uses the host's file system.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub docker: Option<Docker>,
-    /// Files and folders that it finds.
+    /// The files and directories mounted in the container.
     pub volumes: Vec<Volume>,
-    /// Its ports; present exactly when it has a network of its own.
+    /// The port mappings. Present if and only if the container has its own network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port_mappings: Option<Vec<PortMapping>>,
-    /// What it may do and share.
+    /// Linux isolation settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub linux_info: Option<LinuxInfo>,
 }
 
-/// What a container may do and share.
+/// A container's Linux isolation settings.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LinuxInfo {
-    /// Its system calls.
+    /// The system call filter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seccomp: Option<Seccomp>,
-    /// Its shared memory.
+    /// The IPC and shared memory settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ipc_info: Option<IpcInfo>,
 }
@@ -44,11 +44,11 @@ pub struct LinuxInfo {
 /// Which system calls a container may make.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seccomp {
-    /// All, where the agent allows that.
+    /// Allow all system calls, if the agent permits that.
     pub unconfined: bool,
 }
 
-/// Whose shared memory a container has.
+/// A container's IPC namespace and shared memory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct IpcInfo {
@@ -59,30 +59,30 @@ pub struct IpcInfo {
     pub shm_size: Option<u32>,
 }
 
-/// Storage that a volume plugin of Docker's brings to any agent.
+/// Storage that a Docker volume plugin can attach to any agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct External {
-    /// What the plugin calls it.
+    /// The volume's name in the plugin.
     pub name: String,
     /// Always `dvdi`.
     pub provider: String,
-    /// `dvdi/driver` names the plugin; the others are for it.
+    /// `dvdi/driver` names the plugin. The other options are passed to it.
     pub options: BTreeMap<String, String>,
-    /// GiB, should it have to be made.
+    /// The size in GiB, in case the volume must be created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<u64>,
-    /// Several instances and apps may have it at once.
+    /// Several instances and apps may mount the volume at once.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub shared: bool,
 }
 
-/// Whose containers these once were. Here one agent runs both.
+/// The containerizer that Marathon would use. Here one agent runs both kinds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum Engine {
-    /// Docker's, with its options.
+    /// The Docker containerizer, with Docker's options.
     Docker,
-    /// Mesos' own.
+    /// The Mesos containerizer.
     Mesos,
 }
 
@@ -96,9 +96,9 @@ pub struct Docker {
     pub force_pull_image: bool,
     /// Long options of `docker run`.
     pub parameters: Vec<Parameter>,
-    /// With every capability and device.
+    /// Run with every capability and device.
     pub privileged: bool,
-    /// Who we are at the registry.
+    /// The registry credentials.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pull_config: Option<PullConfig>,
 }
@@ -106,63 +106,63 @@ pub struct Docker {
 /// One long option of `docker run`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Parameter {
-    /// Without its dashes.
+    /// The option's name, without dashes.
     pub key: String,
-    /// Empty for one that takes none.
+    /// The option's value. Empty for one that takes none.
     pub value: String,
 }
 
-/// Who we are at a registry.
+/// Credentials for a registry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PullConfig {
     /// The name of a secret that holds a `config.json` of Docker.
     pub secret: String,
 }
 
-/// A file or folder in the container.
+/// A file or directory mounted in the container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged, rename_all_fields = "camelCase")]
 pub enum Volume {
-    /// One of the machine, or by a relative path one of the sandbox.
+    /// A host path, or a sandbox path if it is relative.
     Host {
-        /// Where the container finds it.
+        /// The path in the container.
         container_path: String,
-        /// Where it is.
+        /// The source path.
         host_path: String,
         /// Whether it may be written.
         mode: Mode,
     },
-    /// One that outlives the instance's tasks, in the sandbox.
+    /// A directory in the sandbox that outlives the instance's tasks.
     Persistent {
-        /// Its name there.
+        /// The directory's name in the sandbox.
         container_path: String,
         /// Always writable.
         mode: Mode,
-        /// How it is made.
+        /// The size and disk requirements.
         persistent: Persistent,
     },
-    /// One that follows the instance from agent to agent.
+    /// A volume that follows the instance from agent to agent.
     External {
-        /// Where the container finds it.
+        /// The path in the container.
         container_path: String,
         /// Whether it may be written.
         mode: Mode,
-        /// Which.
+        /// The plugin's volume.
         external: External,
     },
     /// A file with a secret.
     Secret {
-        /// Where the container finds it.
+        /// The path in the container.
         container_path: String,
         /// The secret's name in the app.
         secret: String,
     },
 }
 
-/// How a persistent volume is made.
+/// The size and disk requirements of a persistent volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Persistent {
-    /// MiB.
+    /// The size in MiB.
     pub size: u64,
     /// Which kind of disk holds it.
     #[serde(rename = "type")]
@@ -170,7 +170,7 @@ pub struct Persistent {
     /// The largest MOUNT disk that it may take, in MiB.
     #[serde(rename = "maxSize", default, skip_serializing_if = "Option::is_none")]
     pub max_size: Option<u64>,
-    /// What the root of its disk must be like; the field is always `path`.
+    /// Constraints on the disk's root. Their field is always `path`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub constraints: Vec<Constraint>,
 }
@@ -187,7 +187,8 @@ pub enum DiskKind {
     Mount,
 }
 
-/// What Marathon says of instances with persistent volumes; here they always wait for their data.
+/// Marathon's settings for instances with persistent volumes. Here such instances always wait for
+/// their data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Residency {
@@ -201,9 +202,9 @@ pub struct Residency {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum Mode {
-    /// Read and write.
+    /// Read-write.
     Rw,
-    /// Only read.
+    /// Read-only.
     Ro,
 }
 
@@ -211,54 +212,54 @@ pub enum Mode {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PortMapping {
-    /// Where the container listens; 0: at the number of the host port.
+    /// The port on which the container listens. 0 means the same number as the host port.
     pub container_port: u16,
-    /// Where the agent publishes it, 0 for any port out of the offer; absent: nowhere.
+    /// The host port, or 0 for any port of the offer. If absent, the port is not published.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_port: Option<u16>,
     /// Free-form.
     pub labels: BTreeMap<String, String>,
-    /// Makes `PORT_<NAME>`.
+    /// The port's name, which sets the variable `PORT_<NAME>`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// The networks on which it counts; all when empty.
+    /// The networks to which the mapping applies. All if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub network_names: Vec<String>,
     /// `tcp`, `udp` or `udp,tcp`.
     pub protocol: String,
-    /// Where load balancers offer it, unique in the cluster when it was assigned.
+    /// The port for load balancers, unique in the cluster if it was assigned automatically.
     pub service_port: u16,
 }
 
-/// What an instance is connected to.
+/// The network that an instance is connected to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Network {
-    /// Whose addresses it has.
+    /// The network mode.
     pub mode: NetworkMode,
-    /// Of [`NetworkMode::Container`]: which.
+    /// The network's name, for [`NetworkMode::Container`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// Told to whoever makes the network.
+    /// Labels that are passed to the network's provider.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
 }
 
-/// Whose addresses an instance has.
+/// How an instance is networked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NetworkMode {
-    /// The machine's.
+    /// The instance uses the host's addresses.
     #[serde(rename = "host")]
     Host,
-    /// Its own, on a bridge of the machine, with published ports.
+    /// The instance has its own address on the host's bridge, with published ports.
     #[serde(rename = "container/bridge")]
     Bridge,
-    /// Its own, on a network that has a name.
+    /// The instance has its own address on a named network.
     #[serde(rename = "container")]
     Container,
 }
 
 impl Network {
-    /// A network without anything special.
+    /// A network without labels.
     pub fn of(mode: NetworkMode, name: Option<&str>) -> Self {
         Self {
             mode,
@@ -269,7 +270,7 @@ impl Network {
 }
 
 impl Container {
-    /// One that holds nothing yet.
+    /// A container without an image, volumes or ports.
     pub fn empty(engine: Engine) -> Self {
         Self {
             engine,
@@ -280,7 +281,7 @@ impl Container {
         }
     }
 
-    /// The names of the external volumes that nobody else may have at the same time.
+    /// The names of the external volumes that only one instance may mount at a time.
     pub fn exclusive_volumes(&self) -> impl Iterator<Item = &str> {
         self.volumes.iter().filter_map(|volume| match volume {
             Volume::External { external, .. } if !external.shared => Some(external.name.as_str()),
@@ -288,7 +289,7 @@ impl Container {
         })
     }
 
-    /// The names of the secrets that it uses, each with the field that does.
+    /// The names of the secrets in use, each with the path of the field that uses it.
     pub fn secrets(&self) -> impl Iterator<Item = (String, &str)> {
         let volumes = self.volumes.iter().enumerate();
         let volumes = volumes.filter_map(|(i, volume)| match volume {

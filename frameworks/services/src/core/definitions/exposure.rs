@@ -1,4 +1,4 @@
-//! Who can reach an app: conflicts of published ports, and closed groups.
+//! Network exposure of apps: conflicts of published ports, and closed groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,10 +1,10 @@
-//! Groups: the folders that the paths of apps make, and what is said of one as a whole.
+//! Groups: the directories that app paths form, and the settings of a group as a whole.
 //!
-//! A group exists while an app lies below it, or because it was made as a group. What is stored of
-//! one is what its apps do not tell: [`Group`].
+//! A group exists while an app is below it, or because it was created explicitly. Only the state
+//! that cannot be derived from its apps is stored: [`Group`].
 //!
-//! - `read`: from a user's JSON to an `Update`.
-//! - `write`, `versions`: changes of groups; `view`: how they are shown.
+//! - `read`: parses a user's JSON into an `Update`.
+//! - `write`, `versions`: changes of groups. `view`: their JSON.
 
 mod read;
 mod versions;
@@ -21,15 +21,15 @@ use serde::{Deserialize, Serialize};
 use crate::core::Core;
 use crate::core::id::{AppId, GroupId, Version};
 
-/// What is kept of a group beside its apps.
+/// The state of a group other than its apps.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Group {
-    /// Paths of apps and groups that run before all that is in it.
+    /// Paths of apps and groups that must run before everything in this group.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dependencies: Vec<String>,
-    /// It was made as a group, and stays without apps.
+    /// The group was created explicitly, and exists even without apps.
     pub is_made: bool,
-    /// Of a top-level group: what is in it runs in the role of its name.
+    /// For a top-level group: its contents run in the role with the group's name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub enforce_role: bool,
     /// Other teams' containers cannot connect to the containers below it.
@@ -37,21 +37,21 @@ pub struct Group {
     pub closed: bool,
     /// When it was last changed as a group.
     pub version: Version,
-    /// Before that it had apps whose definitions are gone.
+    /// The oldest complete version. Earlier ones had apps whose definitions were deleted.
     pub since: Version,
 }
 
-/// What groups shall become; `None`: nothing.
+/// The new states of groups. `None` deletes a group.
 pub type Groups = BTreeMap<GroupId, Option<Group>>;
 
 impl Core {
-    /// Whether there is a group of this path.
+    /// Whether a group with this path exists.
     pub(in crate::core) fn has_group(&self, id: &GroupId) -> bool {
         let is_made = self.groups.get(id).is_some_and(|group| group.is_made);
         is_made || *id == GroupId::root() || self.apps_below(id).next().is_some()
     }
 
-    /// The apps below a group, at whatever depth.
+    /// The apps below a group, at any depth.
     pub(in crate::core) fn apps_below(&self, id: &GroupId) -> impl Iterator<Item = &AppId> {
         let from = match id.as_str() {
             "/" => "/".to_owned(),
@@ -65,7 +65,8 @@ impl Core {
         })
     }
 
-    /// What the groups of a deployment were before it, unless they were changed again since.
+    /// The states of a deployment's groups before it, except for those that were changed again
+    /// since.
     pub(in crate::core) fn groups_before(&self, number: u64) -> Groups {
         let Some(deployment) = self.deployments.get(&number) else {
             return Groups::new();
@@ -79,8 +80,8 @@ impl Core {
         groups
     }
 
-    /// Puts groups into their new state, and keeps in mind of those around apps that went away that
-    /// earlier versions of them are not whole.
+    /// Applies the groups' new states. For the groups around deleted apps, records that earlier
+    /// versions are incomplete.
     pub(in crate::core) fn put_groups(&mut self, groups: Groups, gone: &[AppId], version: Version) {
         let mut changed: Vec<GroupId> = Vec::new();
         for (id, group) in groups {
@@ -124,7 +125,7 @@ impl Core {
         }
     }
 
-    /// Definitions of an app before this version were forgotten while it exists.
+    /// Records that the definitions of an existing app before this version were deleted.
     pub(in crate::core) fn forget_groups_before(&mut self, app: &AppId, version: Version) {
         for id in app.group().and_above() {
             let group = self.groups.entry(id.clone()).or_default();

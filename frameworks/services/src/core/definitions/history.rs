@@ -1,4 +1,4 @@
-//! Earlier definitions of apps: which are kept, and which nothing needs any more.
+//! The version history of apps, and its garbage collection.
 
 use crate::core::Core;
 use crate::core::deployment::Change;
@@ -8,14 +8,16 @@ use crate::core::record::version_key;
 /// Versions kept per app, as Marathon's `zk_max_versions`.
 pub const VERSIONS_MAX: usize = 50;
 
-/// What the versions of one app may hold in all, in bytes; the present one and the one before are
-/// always kept. An app with a large definition that changes often would else take the room of all
+/// The maximum total size of one app's versions in bytes. The current and the previous version are
+/// always kept.
+///
+/// Without it, an app with a large definition that changes often would take the space of all
 /// others.
 const HISTORY_LEN_MAX: usize = 2 * 1024 * 1024;
 
 impl Core {
-    /// Forgets definitions of `app` that nothing needs: neither the newest, nor an instance, nor
-    /// a deployment that may be rolled back.
+    /// Deletes the definitions of `app` that are not among the newest, and that no instance and no
+    /// deployment that may be rolled back needs.
     pub(in crate::core) fn collect_versions(&mut self, app: &AppId) {
         let mut needed: std::collections::BTreeSet<Version> =
             self.fleet(app).map(|i| i.app.version).collect();

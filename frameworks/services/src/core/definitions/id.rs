@@ -1,4 +1,4 @@
-//! Names: apps as paths, instances and tasks made from them, versions as instants.
+//! Identifiers: apps as paths, instances and tasks derived from them, and versions as timestamps.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -7,8 +7,8 @@ use std::sync::Arc;
 use allotment_types::{Random, TaskId, Timestamp};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The longest app id, in bytes: with `.instance-`, a uuid and the incarnation it still makes a
-/// task id of at most 255.
+/// The longest app id in bytes. With `.instance-`, a uuid and the incarnation, its task ids still
+/// have at most 255.
 pub const APP_ID_LEN_MAX: usize = 180;
 
 /// A version 4 uuid.
@@ -41,10 +41,10 @@ pub enum AppPathError {
 pub struct AppId(Arc<str>);
 
 impl AppId {
-    /// Reads a path; a relative one starts at the root.
+    /// Parses a path. A relative one starts at the root.
     ///
     /// # Errors
-    /// A sentence when it breaks Marathon's rules for app ids.
+    /// The path breaks Marathon's rules for app ids.
     pub fn parse(text: &str) -> Result<Self, AppPathError> {
         let path = text.strip_prefix('/').unwrap_or(text);
         let path = path.strip_suffix('/').unwrap_or(path);
@@ -61,7 +61,7 @@ impl AppId {
         Ok(Self(format!("/{path}").into()))
     }
 
-    /// Stands where no id was given or a wrong one, in what is refused for that.
+    /// A placeholder for a missing or invalid id in a definition that is being rejected.
     pub(in crate::core) fn nameless() -> Self {
         Self("/".into())
     }
@@ -71,29 +71,29 @@ impl AppId {
         &self.0
     }
 
-    /// The path with `_` between its parts, as it begins instance ids.
+    /// The path with `_` between its parts, as the prefix of instance ids.
     pub fn safe(&self) -> String {
         self.0.trim_start_matches('/').replace('/', "_")
     }
 
-    /// Whether this app lies below the group `group`, `/shop` for example; `/` holds all.
+    /// Whether this app is below `group`, such as `/shop`. `/` contains all apps.
     pub fn is_below(&self, group: &str) -> bool {
         lies_below(&self.0, group)
     }
 
-    /// The path of the outermost group around it, the root aside.
+    /// The path of the app's top-level group.
     pub fn top_group(&self) -> Option<&str> {
         let (end, _) = self.0.match_indices('/').nth(1)?;
         self.0.get(..end)
     }
 
-    /// The group that it lies in.
+    /// The app's parent group.
     pub fn group(&self) -> GroupId {
         GroupId(parent(&self.0).into())
     }
 }
 
-/// Equal and ordered as the path is.
+/// Equality and order are those of the path.
 impl Borrow<str> for AppId {
     fn borrow(&self) -> &str {
         &self.0
@@ -105,15 +105,15 @@ impl Borrow<str> for AppId {
 pub struct GroupId(Arc<str>);
 
 impl GroupId {
-    /// The group that holds all others.
+    /// The root group.
     pub fn root() -> Self {
         Self("/".into())
     }
 
-    /// Reads a path; a relative one starts at the root.
+    /// Parses a path. A relative one starts at the root.
     ///
     /// # Errors
-    /// A sentence when it breaks Marathon's rules for ids.
+    /// The path breaks Marathon's rules for ids.
     pub fn parse(text: &str) -> Result<Self, AppPathError> {
         let path = text.strip_prefix('/').unwrap_or(text);
         if path.is_empty() {
@@ -133,12 +133,12 @@ impl GroupId {
         *self.0 != *other && lies_below(&self.0, other)
     }
 
-    /// The group that it lies in; the root lies in none.
+    /// The parent group. The root has none.
     pub fn group(&self) -> Option<Self> {
         (&*self.0 != "/").then(|| Self(parent(&self.0).into()))
     }
 
-    /// Itself and every group around it, the root last.
+    /// This group and all its ancestors, the root last.
     pub fn and_above(&self) -> impl Iterator<Item = Self> + use<> {
         std::iter::successors(Some(self.clone()), Self::group)
     }
@@ -162,8 +162,8 @@ impl fmt::Debug for GroupId {
     }
 }
 
-/// The absolute path that `text` means where `base` is: `..` leads up, and what begins with a slash
-/// means the same everywhere.
+/// Resolves `text` against `base` to an absolute path. `..` goes up, and a leading slash ignores
+/// `base`.
 pub fn resolve(base: &str, text: &str) -> String {
     let base = if text.starts_with('/') { "" } else { base };
     let mut parts: Vec<&str> = Vec::new();
@@ -191,7 +191,7 @@ fn lies_below(path: &str, group: &str) -> bool {
     group == "/" || rest.is_some_and(|rest| rest.starts_with('/'))
 }
 
-/// The rules for all paths, without the leading slash.
+/// Checks a path, given without its leading slash, against the rules for all ids.
 fn check_path(path: &str) -> Result<(), AppPathError> {
     if path.len() >= APP_ID_LEN_MAX {
         return Err(AppPathError::TooLong {
@@ -261,7 +261,7 @@ impl InstanceId {
         Some(Self(text.into()))
     }
 
-    /// Its `incarnation`th task.
+    /// The id of the instance's task with this incarnation.
     pub fn task(&self, incarnation: u32) -> Option<TaskId> {
         self.task_of("_app", incarnation)
     }
@@ -271,7 +271,8 @@ impl InstanceId {
         TaskId::parse(&format!("{}.{container}.{incarnation}", self.0)).ok()
     }
 
-    /// Which app, instance and incarnation a task id names; `None` when we never made it.
+    /// The app, instance and incarnation in a task id, or `None` if this framework did not create
+    /// the id.
     pub fn of_task(task: &str) -> Option<(AppId, Self, u32)> {
         let (rest, incarnation) = task.rsplit_once('.')?;
         let (instance, _container) = rest.rsplit_once('.')?;
@@ -299,7 +300,7 @@ impl fmt::Debug for InstanceId {
     }
 }
 
-/// A version of an app: the instant of its making in milliseconds, unique by construction.
+/// A version of an app: its creation time in milliseconds, unique by construction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Version(pub u64);
 

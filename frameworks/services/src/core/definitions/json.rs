@@ -1,4 +1,5 @@
-//! Reading JSON that a user wrote: bounds, types with paths, and no field unread.
+//! Parses user-written JSON, with size limits, type errors by path, and warnings for unknown
+//! fields.
 
 use serde_json::{Map, Value};
 
@@ -32,10 +33,10 @@ pub enum JsonBodyError {
     Syntax(#[from] serde_json::Error),
 }
 
-/// Reads a body.
+/// Parses a request body.
 ///
 /// # Errors
-/// 400 in Marathon's form when [`parse`] refuses it.
+/// 400 in Marathon's form if [`parse`] rejects it.
 pub fn read(body: &[u8]) -> Result<Value, Answer> {
     parse(body).map_err(|error| {
         let body = serde_json::json!({ "message": "Invalid JSON", "details": error.to_string() });
@@ -43,16 +44,16 @@ pub fn read(body: &[u8]) -> Result<Value, Answer> {
     })
 }
 
-/// Reads a body or a file, however its text was saved.
+/// Parses a body or a file in any common text encoding.
 ///
 /// # Errors
-/// A sentence when it is no JSON, nests too deep or is too large.
+/// The text is not JSON, is nested too deeply or is too large.
 pub fn parse(body: &[u8]) -> Result<Value, JsonBodyError> {
     if body.len() > BODY_LEN_MAX {
         return Err(JsonBodyError::TooLarge { len: body.len() });
     }
     let text = text::decode(body)?;
-    // Checked before parsing, because the parser descends as it reads.
+    // Checked before parsing, because the parser is recursive.
     let depth = depth(text.as_bytes());
     if depth > DEPTH_MAX {
         return Err(JsonBodyError::TooDeep { depth });
@@ -89,7 +90,7 @@ fn depth(body: &[u8]) -> usize {
     deepest
 }
 
-/// What a value is, for people.
+/// A value's type, for error messages.
 pub fn kind(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
@@ -101,7 +102,7 @@ pub fn kind(value: &Value) -> &'static str {
     }
 }
 
-/// One object being read, field by field.
+/// A reader for the fields of one object.
 #[derive(Debug)]
 pub struct Fields<'a> {
     path: String,
@@ -132,7 +133,7 @@ impl<'a> Fields<'a> {
         format!("{}/{key}", self.path)
     }
 
-    /// A field as it is; `null` counts as absent.
+    /// A field of any type. `null` counts as absent.
     pub fn any(&mut self, key: &'static str) -> Option<&'a Value> {
         self.read.push(key);
         self.map.get(key).filter(|value| !value.is_null())
@@ -156,7 +157,7 @@ impl<'a> Fields<'a> {
         found
     }
 
-    /// A text.
+    /// A string.
     pub fn text(&mut self, key: &'static str, problems: &mut Problems) -> Option<String> {
         self.typed(key, "a string", problems, |v| v.as_str().map(str::to_owned))
     }
@@ -209,7 +210,7 @@ impl<'a> Fields<'a> {
         Some(number as u64)
     }
 
-    /// The same in a smaller type, which holds the range.
+    /// The same in a smaller integer type, which must hold the range.
     pub fn small<T: TryFrom<u64>>(
         &mut self,
         key: &'static str,
@@ -219,7 +220,7 @@ impl<'a> Fields<'a> {
         T::try_from(self.whole(key, range, problems)?).ok()
     }
 
-    /// An array of objects, each read by `read`; none when it is absent.
+    /// An array of objects, each parsed by `read`. Empty if the field is absent.
     pub fn each<T>(
         &mut self,
         key: &'static str,
@@ -241,7 +242,7 @@ impl<'a> Fields<'a> {
         self.typed(key, "an array", problems, Value::as_array)
     }
 
-    /// An array of texts.
+    /// An array of strings.
     pub fn texts(&mut self, key: &'static str, problems: &mut Problems) -> Option<Vec<String>> {
         let list = self.list(key, problems)?;
         let mut texts = Vec::with_capacity(list.len());
@@ -266,13 +267,13 @@ impl<'a> Fields<'a> {
         self.typed(key, "an object", problems, Value::as_object)
     }
 
-    /// An object as fields of its own.
+    /// A reader for a nested object.
     pub fn inner(&mut self, key: &'static str, problems: &mut Problems) -> Option<Fields<'a>> {
         let value = self.any(key)?;
         Fields::of(self.at(key), value, problems)
     }
 
-    /// Refuses `key` unless it is absent or `harmless`.
+    /// Rejects `key` unless it is absent or `harmless`.
     pub fn unsupported(
         &mut self,
         key: &'static str,
@@ -287,8 +288,8 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Warns of every field that nobody read: people keep comments and notes to other tools in
-    /// their definitions. `null` counts as absent here too.
+    /// Warns about every unread field, instead of rejecting it, because users keep comments and
+    /// notes for other tools in their definitions. `null` counts as absent here too.
     pub fn finish(self, problems: &mut Problems) {
         for (key, value) in self.map {
             if value.is_null() || self.read.contains(&key.as_str()) {
@@ -306,8 +307,8 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Whether `typed` is `known` but for its case and one slip: a character too many, too few or
-/// wrong, or two that changed places.
+/// Whether `typed` equals `known` except for case and one typo: an extra, missing or wrong
+/// character, or two transposed ones.
 fn is_slip(typed: &str, known: &str) -> bool {
     let [typed, known] = [typed, known].map(|text| text.to_ascii_lowercase().into_bytes());
     let same = typed.iter().zip(&known).take_while(|(a, b)| a == b).count();

@@ -91,10 +91,10 @@ pub struct LabelSelectorError {
 }
 
 impl Selector {
-    /// Reads selectors joined by commas.
+    /// Parses comma-separated selectors.
     ///
     /// # Errors
-    /// A sentence with the text that could not be read.
+    /// A message with the text that could not be parsed.
     pub fn parse(text: &str) -> Result<Self, LabelSelectorError> {
         let refuse = || LabelSelectorError {
             text: text.to_owned(),

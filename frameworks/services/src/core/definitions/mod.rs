@@ -1,10 +1,11 @@
-//! What apps, pods and groups are, and how their definitions are read.
+//! The definitions of apps, pods and groups, and their parsers.
 //!
 //! - [`id`], [`app`], [`container`], [`secret`], [`constraint`], [`amounts`]: the parts of an app.
 //! - [`pod`]: several containers as one instance. [`group`]: groups of apps.
-//! - [`parse`], [`json`], [`label`]: how they are read and rejected.
+//! - [`parse`], [`json`], [`label`]: parsing and validation.
 //! - `admit`: rules that need more than the definition. [`history`]: earlier versions.
-//! - [`options`]: settings in labels. [`names`]: DNS names. `exposure`: published ports, closed groups.
+//! - [`options`]: settings in labels. [`names`]: DNS names. `exposure`: published ports, closed
+//!   groups.
 
 pub(super) mod admit;
 pub mod amounts;

@@ -11,7 +11,8 @@ use crate::core::options::ALIASES;
 /// Docker's options that name an alias.
 pub(in crate::core) const ALIAS_PARAMETERS: [&str; 2] = ["net-alias", "network-alias"];
 
-/// An alias in lower case; `None` if it is not a valid DNS name, or could be one of instances.
+/// An alias in lower case. `None` if it is not a valid DNS name, or could collide with the names of
+/// instances.
 pub fn alias(text: &str) -> Option<String> {
     let is_label = |label: &str| {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
@@ -62,7 +63,7 @@ pub(in crate::core) fn path_of_alias(app: &AppId, alias: &str) -> String {
 }
 
 impl App {
-    /// Its further names, relative to its group.
+    /// The app's additional names, relative to its group.
     pub(in crate::core) fn aliases(&self) -> BTreeSet<String> {
         let docker = self.container.iter().filter_map(|c| c.docker.as_ref());
         let parameters = docker

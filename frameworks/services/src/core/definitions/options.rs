@@ -12,7 +12,7 @@ use crate::core::app::App;
 
 /// Ports on which every agent accepts connections for the app: a list of [`Published`].
 pub const PUBLISH: &str = "ALLOT_PUBLISH";
-/// Further names in the app's group.
+/// Additional names in the app's group.
 pub const ALIASES: &str = "ALLOT_ALIASES";
 /// The time from the withdrawal of an instance to its kill.
 pub const SHUTDOWN_DELAY: &str = "ALLOT_SHUTDOWN_DELAY";
@@ -23,7 +23,7 @@ pub const AUTO_ROLLBACK: &str = "ALLOT_AUTO_ROLLBACK";
 /// How long an update with [`AUTO_ROLLBACK`] may make no progress.
 pub const PROGRESS_DEADLINE: &str = "ALLOT_PROGRESS_DEADLINE";
 
-/// The most published ports of one app, which is the master's limit.
+/// The maximum number of published ports of one app, which is the master's limit.
 pub const PUBLISHED_MAX: usize = 64;
 /// The longest shutdown delay.
 pub const SHUTDOWN_DELAY_MAX: Duration = Duration::from_secs(3600);
@@ -35,9 +35,9 @@ const PROGRESS_DEADLINE_DEFAULT: Duration = Duration::from_secs(600);
 /// A port that every agent forwards to the app: `[ADDRESS:]PUBLISHED:TARGET[/PROTOCOL]`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Published {
-    /// A loopback address; `None`: every address of the agents.
+    /// A loopback address, or `None` for every address of the agents.
     pub address: Option<Ipv4Addr>,
-    /// Where clients connect.
+    /// The port that clients connect to.
     pub port: u16,
     /// A container port, or on the host's network the `port` of a port definition.
     pub target: u16,
@@ -132,7 +132,7 @@ pub fn duration(text: &str) -> Option<Duration> {
 }
 
 impl App {
-    /// The items of a label that is a list with commas.
+    /// The items of a label with a comma-separated list.
     pub(in crate::core) fn items(&self, label: &str) -> impl Iterator<Item = &str> + use<'_> {
         let items = self
             .labels

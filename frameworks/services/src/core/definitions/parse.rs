@@ -1,9 +1,10 @@
-//! From a user's JSON to an [`App`]: defaults, rules, and a sentence for all that is refused.
+//! Parses a user's JSON into an [`App`]: defaults, validation, and a message for everything that is
+//! rejected.
 //!
-//! Every known field of Marathon is read here. What is not supported yet is refused unless its
-//! value means nothing (an empty list, `gpus: 0`); unknown fields are ignored with a warning.
-//! Nothing is ignored in silence except the fields that only answers carry (`tasksRunning`,
-//! `deployments`, …), so that what was read can be sent back.
+//! Every known field of Marathon is read here. An unsupported field is rejected unless its value
+//! has no effect (an empty list, `gpus: 0`), and unknown fields are ignored with a warning. Only
+//! response-only fields (`tasksRunning`, `deployments`, …) are ignored silently, so that a fetched
+//! definition can be sent back.
 
 mod amounts;
 mod checks;
@@ -31,16 +32,16 @@ use crate::core::container::{NetworkMode, Volume};
 use crate::core::id::{AppId, GroupId, Version, resolve};
 use crate::core::json::{Fields, is_empty, says_nothing};
 
-/// The most instances of one app: each costs some memory even while it waits.
+/// The maximum number of instances of one app. Each costs some memory even while it waits.
 pub const INSTANCES_MAX: u64 = 100_000;
 /// More than any machine has.
 const GPUS_MAX: u64 = 10_000;
-/// A hundred years in seconds: longer waits are mistakes, and sums of them must not overflow.
+/// A hundred years in seconds. Longer waits are mistakes, and their sums must not overflow.
 const SECONDS_MAX: u64 = 3_153_600_000;
 /// With its references a definition must fit a value of the store (1 MiB).
 const DEFINITION_LEN_MAX: usize = 512 * 1024;
 
-/// Fields that answers carry and requests may send back.
+/// Fields that responses contain and requests may send back.
 const READ_ONLY: [&str; 10] = [
     "tasks",
     "tasksStaged",
@@ -54,8 +55,8 @@ const READ_ONLY: [&str; 10] = [
     "tasksStats",
 ];
 
-/// Reads a complete definition, and what of it is ignored. Port definitions with port 0 are left at
-/// 0.
+/// Parses a complete definition, and returns it with warnings about ignored fields. Unassigned
+/// ports stay at 0.
 ///
 /// # Errors
 /// 422 with every problem and its path.
@@ -103,8 +104,8 @@ fn whole(
     }
 }
 
-/// What Marathon knows beside definitions of apps, told by a field that no app has: everything else
-/// that could be said of it would mislead.
+/// Detects Marathon documents other than app definitions, by a field that no app has. Any other
+/// error for them would be misleading.
 fn other_document(value: &Value) -> Option<(&'static str, &'static str)> {
     const GROUP: &str =
         "this is a group, not an app; send it to /v2/groups, or use `allot app add`";
@@ -124,7 +125,7 @@ fn other_document(value: &Value) -> Option<(&'static str, &'static str)> {
     known.into_iter().find(|(key, _)| says(key))
 }
 
-/// The JSON of `current` with the fields of `patch` put over it.
+/// The JSON of `current`, overridden by the fields of `patch`.
 pub fn patched(current: &App, patch: &Map<String, Value>) -> Value {
     let mut whole = match serde_json::to_value(current) {
         Ok(Value::Object(map)) => map,
@@ -140,7 +141,7 @@ pub fn patched(current: &App, patch: &Map<String, Value>) -> Value {
         whole.remove(key);
     }
     let given = |key: &str| patch.get(key).is_some_and(|v| !v.is_null());
-    // Twins: giving one replaces the other.
+    // Alternative fields: setting one replaces the other.
     for (new, old) in [
         ("cmd", "args"),
         ("args", "cmd"),
@@ -160,7 +161,7 @@ pub fn patched(current: &App, patch: &Map<String, Value>) -> Value {
             whole.insert(key.clone(), value.clone());
         }
     }
-    // What the one kind of network has, or has not, says nothing of the other.
+    // Port definitions of the host network do not carry over to or from a container network.
     let is_own = current.has_own_network() || networks::is_own(&whole);
     if is_own && !given("ports") && !given("portDefinitions") {
         whole.remove("portDefinitions");
@@ -252,7 +253,7 @@ fn read_app(mut f: Fields<'_>, id: Option<&AppId>, role: &Role, p: &mut Problems
         p,
     );
     let mut app = App {
-        // Whatever else is wrong is told too.
+        // Continue with a placeholder, so that all other problems are reported too.
         id: id.clone().unwrap_or_else(AppId::nameless),
         accepted_resource_roles: read_accepted_roles(&mut f, id.as_ref(), role, p),
         args,
@@ -326,7 +327,7 @@ fn read_id(f: &mut Fields<'_>, from_path: Option<&AppId>, p: &mut Problems) -> O
         }
         (Some(given), _) => Some(given),
         (None, Some(path)) => Some(path.clone()),
-        // What has the wrong type was told already.
+        // An id of the wrong type was already reported.
         (None, None) if f.any("id").is_some() => None,
         (None, None) => {
             p.rule(
@@ -338,8 +339,8 @@ fn read_id(f: &mut Fields<'_>, from_path: Option<&AppId>, p: &mut Problems) -> O
     }
 }
 
-/// Relative paths count from the app itself, so that `../db` is beside it; a bare name is too, for
-/// nothing lies below an app.
+/// Relative paths are resolved from the app itself, so `../db` is its sibling. A bare name is also
+/// a sibling, because nothing can be below an app.
 fn read_dependencies(f: &mut Fields<'_>, id: Option<&AppId>, p: &mut Problems) -> Vec<String> {
     let given = f.texts("dependencies", p).unwrap_or_default();
     let (own, beside) = match id {
@@ -541,7 +542,7 @@ fn read_constraints(f: &mut Fields<'_>, p: &mut Problems) -> Vec<Constraint> {
     constraints
 }
 
-/// As in Marathon, roles that are not served are dropped, as long as one is left.
+/// As in Marathon, roles that this framework does not serve are dropped, as long as one remains.
 fn read_accepted_roles(
     f: &mut Fields<'_>,
     id: Option<&AppId>,

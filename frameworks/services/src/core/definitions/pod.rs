@@ -1,10 +1,11 @@
-//! Pods: several containers that start and end together on one agent, with one network.
+//! Pods: several containers that start and stop together on one agent, with one network.
 //!
-//! To deployments, offers, groups and the store a pod is an [`App`] whose amounts, ports and health
-//! checks are those of all its containers. What is left to say is here.
+//! For deployments, offers, groups and the store, a pod is an [`App`] whose resources, ports and
+//! health checks are those of all its containers. This module has the rest.
 //!
-//! - `tasks`: what is launched; `parts`: how the updates of containers make that of an instance.
-//! - `requests`: `/v2/pods`; `status`: what it prints.
+//! - `tasks`: the tasks to launch. `parts`: derives an instance's state from its containers'
+//!   updates.
+//! - `requests`: `/v2/pods`. `status`: a pod's status JSON.
 
 mod parts;
 mod requests;
@@ -24,13 +25,13 @@ use crate::core::secret::Variable;
 pub use parts::Part;
 pub(in crate::core) use tasks::group;
 
-/// What a pod has that no app has.
+/// The fields that only pods have.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Pod {
-    /// At least one.
+    /// The containers, at least one.
     pub containers: Vec<PodContainer>,
-    /// What they may mount.
+    /// The volumes that the containers may mount.
     pub volumes: Vec<PodVolume>,
 }
 
@@ -40,48 +41,48 @@ pub struct Pod {
 pub struct PodContainer {
     /// Unique in the pod, and a part of its tasks' ids.
     pub name: String,
-    /// What it runs; without, what its image says.
+    /// The command. If absent, the image's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exec: Option<Exec>,
-    /// What it asks for.
+    /// The resource request.
     pub resources: Amounts,
-    /// What it may use beyond that.
+    /// The limits up to which the container may exceed its request.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub resource_limits: Limits,
     /// Its ports.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub endpoints: Vec<Endpoint>,
-    /// Its files; the machine's when absent.
+    /// The image. If absent, the container uses the host's file system.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<Image>,
-    /// Wins over the pod's.
+    /// Environment variables, which override the pod's.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub environment: BTreeMap<String, Variable>,
-    /// Wins over the pod's.
+    /// The Unix user, which overrides the pod's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// Whether it does its work.
+    /// The health check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health_check: Option<Check>,
-    /// What is found out without judging it.
+    /// A check that is reported without acting on the result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<Check>,
-    /// Where it finds volumes of the pod.
+    /// Where the pod's volumes are mounted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volume_mounts: Vec<Mount>,
-    /// Files to bring into its sandbox.
+    /// Files to fetch into the sandbox.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub artifacts: Vec<Fetch>,
-    /// Beside the pod's.
+    /// Labels in addition to the pod's.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// How it is ended.
+    /// How the container is stopped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lifecycle: Option<Lifecycle>,
     /// Whether it has a terminal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tty: Option<bool>,
-    /// What it may do and share.
+    /// Linux isolation settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub linux_info: Option<LinuxInfo>,
 }
@@ -92,18 +93,18 @@ pub struct PodContainer {
 pub struct Endpoint {
     /// Unique in the pod.
     pub name: String,
-    /// Where it listens on a network of the pod's own.
+    /// The container port, if the pod has its own network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub container_port: Option<u16>,
-    /// Where the agent has it; 0 for any.
+    /// The host port, or 0 for any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_port: Option<u16>,
-    /// `udp`, `tcp`, or what is spoken over TCP.
+    /// `udp`, `tcp`, or the name of a protocol over TCP.
     pub protocol: Vec<String>,
     /// Free-form.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// The networks on which it counts; all when empty.
+    /// The networks to which the endpoint applies. All if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub network_names: Vec<String>,
 }
@@ -119,17 +120,18 @@ pub struct Image {
     /// Ask the registry again, even for an image that the agent has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub force_pull: Option<bool>,
-    /// Who we are at the registry.
+    /// The registry credentials.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pull_config: Option<PullConfig>,
 }
 
-/// A volume of a pod; with nothing but a name, a folder that lasts as long as the instance's tasks.
+/// A volume of a pod. With only a name, it is a directory that lasts as long as the instance's
+/// tasks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PodVolume {
     /// Unique in the pod.
     pub name: String,
-    /// A path of the machine.
+    /// A host path.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
     /// One of the pod's secrets, as a file.
@@ -140,35 +142,36 @@ pub struct PodVolume {
     pub persistent: Option<Persistent>,
 }
 
-/// Where a container finds a volume.
+/// A container's mount of a pod volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Mount {
-    /// Which.
+    /// The volume's name.
     pub name: String,
-    /// Absolute, or in the sandbox.
+    /// An absolute path, or one relative to the sandbox.
     pub mount_path: String,
-    /// It may not be written.
+    /// The mount is read-only.
     pub read_only: bool,
 }
 
-/// How a container is ended.
+/// How a container is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Lifecycle {
-    /// From SIGTERM to SIGKILL.
+    /// The time from SIGTERM to SIGKILL.
     pub kill_grace_period_seconds: f64,
 }
 
 impl App {
-    /// The containers of a pod; none of an app.
+    /// The containers of a pod. Empty for an app.
     pub fn containers(&self) -> &[PodContainer] {
         self.pod.as_ref().map_or(&[], |pod| &pod.containers)
     }
 }
 
 impl Pod {
-    /// The secrets that are used, each with the field that does; `env` is the pod's environment.
+    /// The secrets in use, each with the path of the field that uses it. `env` is the pod's
+    /// environment.
     pub fn secrets<'a>(&'a self, env: &'a BTreeMap<String, Variable>) -> Vec<(String, &'a str)> {
         let of_env = |at: String, env: &'a BTreeMap<String, Variable>| {
             env.iter().filter_map(move |(name, value)| match value {
@@ -203,7 +206,7 @@ impl Pod {
         used
     }
 
-    /// The definition as Marathon prints it; `whole` is the app that this is the pod of.
+    /// The definition as Marathon prints it. `whole` is the app that represents this pod.
     pub(in crate::core) fn definition(&self, whole: &App) -> Map<String, Value> {
         let constraints = whole.constraints.iter().map(|c| {
             Value::from_iter(

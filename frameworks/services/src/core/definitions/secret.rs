@@ -1,5 +1,5 @@
-//! Secrets of apps: where they are kept and who uses them. Their values pass through the edge alone, on
-//! their way into tasks.
+//! The secrets of apps: their sources and their users. Only the I/O layer sees their values, when
+//! it puts them into tasks.
 
 use std::collections::BTreeMap;
 
@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::container::Container;
 
-/// The longest secret; it travels with each task that uses it.
+/// The maximum size of a secret, which is sent with each task that uses it.
 pub const LEN_MAX: usize = 64 * 1024;
 
-/// A secret that the app uses under a name of its own.
+/// A secret that the app uses under a local name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secret {
-    /// Where it is kept, below the folder of secrets.
+    /// The secret's path below the secrets directory.
     pub source: String,
 }
 
@@ -21,16 +21,16 @@ pub struct Secret {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Variable {
-    /// This text.
+    /// A literal value.
     Text(String),
-    /// What a secret holds.
+    /// The value of a secret.
     Secret {
         /// Its name in the app.
         secret: String,
     },
 }
 
-/// The names of the secrets that are used, each with the field that does.
+/// The names of the secrets in use, each with the path of the field that uses it.
 pub fn used<'a>(
     container: Option<&'a Container>,
     env: &'a BTreeMap<String, Variable>,
@@ -43,13 +43,13 @@ pub fn used<'a>(
     container.chain(variables)
 }
 
-/// What stands in a task's environment until the edge puts the secret there that is kept at `source`.
-/// No variable of a user's has a NUL.
+/// The placeholder in a task's environment that the I/O layer replaces with the secret at `source`.
+/// It starts with NUL, which no user's variable contains.
 pub fn placeholder(source: &str) -> String {
     format!("\0{source}")
 }
 
-/// Where the secret is kept that is to stand here; `None` for a value as it is.
+/// The source of the secret for which `value` is a placeholder, or `None` for a literal value.
 pub fn awaited(value: &str) -> Option<&str> {
     value.strip_prefix('\0')
 }

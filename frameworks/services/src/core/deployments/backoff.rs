@@ -6,19 +6,19 @@ use allotment_types::Timestamp;
 
 use crate::core::app::App;
 
-/// How long an app waits before its next launch. Not durable: a new services process tries at
-/// once, as Marathon does.
+/// How long an app waits before its next launch. Not persisted: a new services process retries
+/// immediately, as Marathon does.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Backoff {
     delay: Duration,
     until: Option<Timestamp>,
     failures: u32,
-    /// The end of the delay was not acted upon yet.
+    /// The end of the delay has not been handled yet.
     pending: bool,
 }
 
 impl Backoff {
-    /// A task of the present configuration failed or finished.
+    /// Records that a task of the current configuration failed or finished.
     pub fn on_failure(&mut self, now: Timestamp, app: &App) {
         let calm = self.delay + app.backoff_max();
         let first = self.until.is_none_or(|until| now > until + calm);
@@ -35,22 +35,22 @@ impl Backoff {
         self.pending = true;
     }
 
-    /// Launches may go on at once.
+    /// Allows launches immediately.
     pub fn reset(&mut self) {
         *self = Self::default();
     }
 
-    /// When launches may go on, if not now.
+    /// The end of the delay, if it is still in the future.
     pub fn until(&self, now: Timestamp) -> Option<Timestamp> {
         self.until.filter(|until| *until > now)
     }
 
-    /// When the delay ends, unless [`Self::take_end`] told so already.
+    /// The end of the delay, unless [`Self::take_end`] has already reported it.
     pub fn pending_end(&self) -> Option<Timestamp> {
         self.until.filter(|_| self.pending)
     }
 
-    /// Whether the delay is over; true once.
+    /// Whether the delay has ended. Returns true only once.
     pub fn take_end(&mut self, now: Timestamp) -> bool {
         let ended = self.pending_end().is_some_and(|until| until <= now);
         self.pending &= !ended;
@@ -95,7 +95,7 @@ mod tests {
         backoff.on_failure(Timestamp::from_secs(0), &app);
         backoff.on_failure(Timestamp::from_secs(10), &app);
         assert_eq!(backoff.failures(), 2);
-        // The delay of 20 s ended at 30 s; 20 + 60 s of calm end at 110 s.
+        // The delay of 20 s ended at 30 s, so the failure-free period of 20 + 60 s ends at 110 s.
         backoff.on_failure(Timestamp::from_secs(111), &app);
         assert_eq!(backoff.failures(), 1);
     }

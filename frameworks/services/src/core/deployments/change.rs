@@ -1,4 +1,4 @@
-//! Changing apps: locks, versions, service ports, the new deployment.
+//! Applies changes of apps: locks, versions, service ports and the new deployment.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,12 +17,13 @@ use crate::core::instance::Goal;
 use crate::core::record::{STORED_MAX, instance_len};
 use crate::core::{AppState, Core};
 
-/// What one app shall become.
+/// The desired state of one app.
 #[derive(Debug, Clone)]
 pub(in crate::core) enum Target {
-    /// This definition; a restart of all instances even when it is the present one, if `restart`.
+    /// The app has this definition. With `restart`, all instances are replaced even if it is the
+    /// current one.
     Be { app: Box<App>, restart: bool },
-    /// Nothing: it goes away.
+    /// The app is deleted.
     Gone,
 }
 
@@ -35,7 +36,7 @@ impl Target {
     }
 }
 
-/// A deployment that began, or had nothing to do.
+/// A deployment that was started, or had nothing to do.
 #[derive(Debug, Clone)]
 pub(in crate::core) struct Begun {
     pub(in crate::core) id: String,
@@ -43,7 +44,7 @@ pub(in crate::core) struct Begun {
 }
 
 impl Begun {
-    /// `{"version": …, "deploymentId": …}` with the header.
+    /// The response `{"version": …, "deploymentId": …}`, with the deployment header.
     pub(in crate::core) fn answer(&self, status: u16) -> Answer {
         let body = json!({ "version": self.version, "deploymentId": self.id });
         let mut answer = Answer::json(status, body);
@@ -55,9 +56,9 @@ impl Begun {
 /// The service ports that apps have or are about to get.
 #[derive(Default)]
 struct ServicePorts {
-    /// How many definitions name each.
+    /// The number of definitions that use each port.
     uses: BTreeMap<u16, u32>,
-    /// None below this is free.
+    /// No port below this one is free.
     lowest: u16,
 }
 
@@ -70,7 +71,7 @@ impl ServicePorts {
 }
 
 impl Core {
-    /// Makes apps become their targets, as [`Core::change_all`] does.
+    /// Changes apps to their targets, as [`Core::change_all`] does.
     ///
     /// # Errors
     /// The same.
@@ -83,7 +84,7 @@ impl Core {
         self.change_all(now, targets, Groups::new(), force)
     }
 
-    /// What of `targets` is a change; their ports are assigned.
+    /// The targets that differ from the current state, with their service ports assigned.
     fn real(&self, targets: Vec<(AppId, Target)>) -> Result<Vec<(AppId, Target)>, Answer> {
         let mut real = Vec::new();
         let mut ports = ServicePorts::default();
@@ -114,7 +115,7 @@ impl Core {
         Ok(real)
     }
 
-    /// In which layers apps are deployed once these changes are made.
+    /// The dependency layers of the apps once these changes are applied.
     fn layers(&self, real: &[(AppId, Target)], groups: &Groups) -> Result<Layers, Answer> {
         let mut all = Dependencies::default();
         for (id, state) in &self.apps {
@@ -152,7 +153,7 @@ impl Core {
         })
     }
 
-    /// What apps depend on and nobody has: it is not waited for.
+    /// Warnings about dependencies that do not exist, and are therefore not waited for.
     pub(in crate::core) fn unknown_dependencies<'a>(
         &self,
         apps: impl Iterator<Item = &'a AppId>,
@@ -174,12 +175,13 @@ impl Core {
         warnings.collect()
     }
 
-    /// Makes apps and groups become their targets: one new version, one deployment, all or nothing.
+    /// Changes apps and groups to their targets atomically, with one new version and one
+    /// deployment.
     ///
     /// # Errors
-    /// 409 when an app is locked and not `force`, 403 past the number of deployments, 422 when
-    /// no service port is left or apps depend on each other in a circle, 507 when the store is full;
-    /// and what would happen, where only that is asked.
+    /// 409 if an app is locked and `force` is not set, 403 above the limit on deployments, 422 if
+    /// no service port is free or the dependencies form a cycle, and 507 if the store is full. A
+    /// dry run also returns its response as the error.
     pub(in crate::core) fn change_all(
         &mut self,
         now: Timestamp,
@@ -264,7 +266,7 @@ impl Core {
         self.tell_deployment("deployment_success", &nothing);
     }
 
-    /// Refuses a deployment that others are in the way of.
+    /// Rejects a deployment that conflicts with others, or exceeds the limit on concurrent ones.
     fn check_way(&self, conflicts: &[u64], force: bool) -> Result<(), Answer> {
         if !conflicts.is_empty() && !force {
             return Err(self.locked(conflicts));
@@ -282,8 +284,8 @@ impl Core {
         ))
     }
 
-    /// Refuses what the store could not keep, before it is in the way of everybody: definitions,
-    /// and as many instances as there may be at once.
+    /// Rejects a change that would overfill the store and thereby block all others. It counts the
+    /// definitions and the peak number of instances.
     fn check_space(&self, real: &[(AppId, Target)]) -> Result<(), Answer> {
         let (mut definitions, mut instances, mut before) = (0, 0, 0);
         for (id, target) in real {
@@ -377,8 +379,8 @@ impl Core {
         }
     }
 
-    /// Gives a definition its version and says when what of it was last changed; whether it goes back
-    /// to what some instances still are.
+    /// Sets a definition's version and `versionInfo`. Returns whether it reverts to a configuration
+    /// that some instances still run.
     pub(in crate::core) fn date(
         &self,
         app: &mut App,
@@ -397,7 +399,7 @@ impl Core {
         if !restart && app.same_config(present) {
             app.version_info.last_config_change_at = info.last_config_change_at;
         } else if !restart && let Some(config) = self.running_config(app) {
-            // Whoever goes back to what some instances still are keeps these.
+            // Reverting to a configuration that some instances still run keeps those instances.
             app.version_info.last_config_change_at = config;
             goes_back = true;
         }
@@ -407,7 +409,7 @@ impl Core {
         goes_back
     }
 
-    /// The configuration of most instances that run with what `app` asks, if any does.
+    /// Among the running configurations that equal `app`'s, the one with the most instances.
     fn running_config(&self, app: &App) -> Option<Version> {
         let mut configs: BTreeMap<Version, (bool, usize)> = BTreeMap::new();
         let launched = self.fleet(&app.id);
@@ -420,8 +422,8 @@ impl Core {
         same.max_by_key(|(_, (_, count))| *count).map(|(at, _)| at)
     }
 
-    /// Instances that differ from the present definition in nothing but a restart, which was called
-    /// off, count as present: no later change goes on with it.
+    /// Marks instances as current if they differ from the definition only by a cancelled restart,
+    /// so that no later change continues that restart.
     pub(in crate::core) fn count_as_present(&mut self, id: &AppId) {
         let Some(spec) = self.apps.get(id).map(|state| Arc::clone(&state.spec)) else {
             return;
@@ -502,7 +504,7 @@ impl Core {
         )
     }
 
-    /// Ends a deployment where it stands.
+    /// Cancels a deployment without rolling it back.
     pub(in crate::core) fn cancel(&mut self, number: u64) {
         let apps = self.fail(number);
         self.release(apps);
@@ -528,7 +530,7 @@ impl Core {
         }
     }
 
-    /// What undoes a deployment: each app as it was before.
+    /// The targets that undo a deployment: each app as it was before.
     pub(in crate::core) fn undoing(&self, number: u64) -> Vec<(AppId, Target)> {
         let changes = self.deployments.get(&number).map(|d| d.changes.as_slice());
         changes
@@ -544,9 +546,9 @@ impl Core {
             .collect()
     }
 
-    /// Gives each port whose service port is 0 one that no other app has; the one that stood at the
-    /// same place before is kept. With `requirePorts` the definitions are host
-    /// ports, and 0 keeps meaning any.
+    /// Replaces each service port 0 with a port that no other app has, preferring the one
+    /// previously at that index. With `requirePorts` the ports are host ports, and 0 still means
+    /// any.
     fn assign_ports(&self, app: &mut App, taken: &mut ServicePorts) -> Result<(), Answer> {
         if app.require_ports || !app.service_ports().contains(&0) {
             return Ok(());

@@ -1,7 +1,8 @@
-//! What is wanted against what runs: new instances, kills, the progress of deployments.
+//! Reconciles the desired and the running instances: new instances, kills, and the progress of
+//! deployments.
 //!
-//! Everything is derived anew from the present state, so that a restarted process continues
-//! where the last one stopped.
+//! Everything is derived from the current state, so a restarted process continues where the
+//! previous one stopped.
 
 use std::sync::Arc;
 
@@ -19,7 +20,7 @@ use crate::core::spread;
 use crate::core::{Core, Link};
 
 impl Core {
-    /// Brings everything that changed to rest and tells the master whether offers are wanted.
+    /// Converges all changed apps, and tells the master whether offers are needed.
     pub(in crate::core) fn settle(&mut self, now: Timestamp) {
         self.advance_time(now);
         loop {
@@ -75,30 +76,30 @@ impl Core {
             .any(|deployment| deployment.doing(app) == Some(Kind::Restart))
     }
 
-    /// Whether instances are on agents that will soon be away.
+    /// Whether any instance is on an agent that is being vacated.
     fn is_leaving(&self, app: &AppId) -> bool {
         self.scheduler.is_vacating_any() && self.fleet(app).any(|i| self.is_on_its_way(i))
     }
 
-    /// Whether an instance is on an agent that will soon be away.
+    /// Whether an instance is on an agent that is being vacated.
     fn is_on_its_way(&self, instance: &Instance) -> bool {
         let task = instance.task.as_ref();
         task.is_some_and(|task| self.scheduler.vacating(&task.agent).is_some())
     }
 
-    /// The configuration that stays while an app is restarted.
+    /// The target configuration, while an app is being restarted.
     pub(in crate::core) fn kept_config(&self, spec: &App) -> Option<Version> {
         let config = spec.version_info.last_config_change_at;
         self.is_restarting(&spec.id).then_some(config)
     }
 
-    /// Whether an instance is to be replaced: in a restart when it has another configuration than
-    /// the one that is `kept`, and always when its agent will soon be away.
+    /// Whether an instance must be replaced: in a restart if its configuration is not `kept`, and
+    /// always if its agent is being vacated.
     pub(in crate::core) fn is_outgoing(&self, instance: &Instance, kept: Option<Version>) -> bool {
         kept.is_some_and(|kept| instance.config() != kept) || self.is_on_its_way(instance)
     }
 
-    /// As many as wanted, of whatever configuration.
+    /// Scales to the desired number of instances, regardless of their configuration.
     pub(in crate::core) fn converge_steady(&mut self, now: Timestamp, spec: &Arc<App>) {
         let active: Vec<&Instance> = self
             .fleet(&spec.id)
@@ -196,7 +197,7 @@ impl Core {
         }
     }
 
-    /// Instances that still wait are launched with the present definition.
+    /// Updates waiting instances to the current definition.
     fn refresh_waiting(&mut self, spec: &Arc<App>) {
         for instance in self
             .fleets
@@ -211,8 +212,10 @@ impl Core {
         }
     }
 
-    /// Ends an instance for good: at once when it has no task or one that cannot be reached
-    /// (should that return it is unknown, and killed), else through a kill.
+    /// Stops an instance permanently, by killing its task.
+    ///
+    /// An instance without a task, or with an unreachable one, is removed immediately. Should that
+    /// task return, it is unknown and gets killed.
     pub(in crate::core) fn stop_instance(&mut self, now: Timestamp, app: &AppId, id: &InstanceId) {
         let Some(instance) = self.instance_mut(app, id) else {
             return;
@@ -250,7 +253,7 @@ impl Core {
         self.may_have_left = true;
     }
 
-    /// Asks the master to end an instance's task, and again until it is over.
+    /// Asks the master to kill an instance's task, and schedules retries until it is terminal.
     pub(in crate::core) fn kill_task(&mut self, now: Timestamp, app: &AppId, id: &InstanceId) {
         let retry = self.settings.kill_retry;
         let up = self.link == Link::Up;
@@ -260,7 +263,7 @@ impl Core {
         let Some(task) = &mut instance.task else {
             return;
         };
-        // `resume_kill` continues once the master can hear of the withdrawal.
+        // `resume_kill` continues once the withdrawal can be sent to the master.
         if task.is_lingering() && !up {
             return;
         }
@@ -281,7 +284,7 @@ impl Core {
         self.dirty.insert(app.clone());
     }
 
-    /// Moves deployments on whose step is done; says whether any moved.
+    /// Advances the deployments whose current step is done. Returns whether any advanced.
     fn advance_deployments(&mut self) -> bool {
         let done: Vec<u64> = self
             .deployments
@@ -319,7 +322,7 @@ impl Core {
         !done.is_empty()
     }
 
-    /// Finds out anew which apps wait for others.
+    /// Recomputes which apps wait for their dependencies.
     pub(in crate::core) fn hold(&mut self) {
         let held = self.deployments.values().flat_map(Deployment::held);
         self.held = held
@@ -338,7 +341,8 @@ impl Core {
             return self.fleet(app).next().is_none();
         };
         let config = state.spec.version_info.last_config_change_at;
-        // Whoever replaces an instance on an agent that will be away may wait for long.
+        // The replacement of an instance on an agent that is being vacated may wait for a long
+        // time.
         let leaving = self.is_leaving(app);
         let mut ready = 0;
         for instance in self.fleet(app) {

@@ -1,8 +1,9 @@
-//! The order in which apps start: each after those that it, or a group around it, depends on.
+//! The order in which apps start: each after the dependencies of itself and of its enclosing
+//! groups.
 //!
-//! Apps fall into layers: those that depend on nothing, then those that depend on these alone, and
-//! so on. A group is two points of the graph, its begin before all that is in it and its end after,
-//! so that a group of many apps that depends on another such group costs one edge.
+//! Apps form layers: those without dependencies, then those that depend only on these, and so on. A
+//! group is two nodes of the graph, a begin before all its contents and an end after them. A
+//! dependency between two large groups therefore costs one edge.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,8 +12,7 @@ use crate::core::id::{AppId, GroupId};
 /// The layer of each app that depends on something, or that something depends on, from 1.
 pub type Layers = BTreeMap<AppId, usize>;
 
-/// Apps and groups, each with the paths of those that it depends on. Paths that nothing has mean
-/// nothing.
+/// Apps and groups, each with the paths of its dependencies. Paths that do not exist are ignored.
 #[derive(Debug, Default)]
 pub struct Dependencies<'a> {
     /// All apps.
@@ -32,9 +32,9 @@ enum Point {
 struct Node<'a> {
     point: Point,
     path: &'a str,
-    /// What comes after it.
+    /// The node's successors.
     next: Vec<usize>,
-    /// How many that come before it are not placed yet.
+    /// The number of predecessors that have no layer yet.
     waits_for: usize,
     layer: usize,
 }
@@ -66,7 +66,7 @@ impl<'a> Graph<'a> {
         }
     }
 
-    /// The begin and the end of a group; made with those around it.
+    /// The begin and end nodes of a group, created together with its ancestors' if necessary.
     fn group(&mut self, id: &GroupId) -> (usize, usize) {
         if let Some(known) = self.groups.get(id) {
             return *known;
@@ -81,7 +81,7 @@ impl<'a> Graph<'a> {
         (begin, end)
     }
 
-    /// Gives every node its layer; whether all have one.
+    /// Assigns each node its layer. Returns whether all nodes got one.
     fn place(&mut self) -> bool {
         let free = |(i, node): (usize, &Node<'_>)| (node.waits_for == 0).then_some(i);
         let mut ready: VecDeque<usize> = self.nodes.iter().enumerate().filter_map(free).collect();
@@ -106,10 +106,12 @@ impl<'a> Graph<'a> {
         n_placed == self.nodes.len()
     }
 
-    /// The apps of one circle among what could not be placed, each before the one that needs it.
+    /// The apps of one cycle among the nodes without a layer, each followed by one that it depends
+    /// on.
     fn circle(&self) -> Vec<String> {
         let is_left = |i: &usize| self.nodes.get(*i).is_some_and(|node| node.waits_for > 0);
-        // Everything that is left waits for something that is left: back from there it never ends.
+        // Every remaining node has a remaining predecessor, so walking backwards must reach a
+        // cycle.
         let mut before: BTreeMap<usize, usize> = BTreeMap::new();
         for (i, node) in self.nodes.iter().enumerate().filter(|(i, _)| is_left(i)) {
             before.extend(node.next.iter().map(|after| (*after, i)));
@@ -138,7 +140,7 @@ impl Dependencies<'_> {
     /// The layer of each app.
     ///
     /// # Errors
-    /// Apps that wait for each other in a circle, each followed by one that it waits for.
+    /// The apps of a dependency cycle, each followed by one that it waits for.
     pub fn layers(&self) -> Result<Layers, Vec<String>> {
         if self.groups.is_empty() && self.apps.values().all(|on| on.is_empty()) {
             return Ok(Layers::new());
@@ -182,7 +184,7 @@ impl Dependencies<'_> {
 mod tests {
     use super::*;
 
-    /// `/a: /b /c` a line; what ends in a slash is a group.
+    /// Parses one `/a: /b /c` per line. A path that ends in a slash is a group.
     fn layers(text: &str) -> Result<Vec<(String, usize)>, Vec<String>> {
         let (mut apps, mut groups) = (BTreeMap::new(), BTreeMap::new());
         for line in text.split(';') {

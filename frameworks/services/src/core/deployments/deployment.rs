@@ -1,7 +1,7 @@
-//! Deployments: a change of apps under way, the plan of its steps, and the locks it holds.
+//! Deployments: a change of apps in progress, the plan of its steps, and the locks it holds.
 //!
-//! The lock on an app *is* the deployment that lists it: there is no other record of it, so a
-//! lock without a listed deployment cannot exist.
+//! The lock on an app *is* the deployment that lists it. There is no other record of it, so a lock
+//! cannot exist without a listed deployment.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,16 +11,16 @@ use crate::core::dependencies::Layers;
 use crate::core::group::Groups;
 use crate::core::id::{AppId, Version};
 
-/// What is done to one app.
+/// The kind of action on one app.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// It appears.
+    /// The app is created.
     Start,
-    /// It goes away with all its instances.
+    /// The app is deleted with all its instances.
     Stop,
     /// The number of instances changes.
     Scale,
-    /// Every instance is replaced, rolling.
+    /// Every instance is replaced in a rolling update.
     Restart,
 }
 
@@ -46,28 +46,28 @@ impl Kind {
 /// One action of a step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Action {
-    /// What is done.
+    /// The kind of action.
     pub kind: Kind,
-    /// To which app.
+    /// The app.
     pub app: AppId,
 }
 
 /// How one app changes.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Change {
-    /// Which app.
+    /// The app.
     pub app: AppId,
-    /// What it was; `None` when it is new.
+    /// The previous definition, or `None` for a new app.
     pub from: Option<Arc<App>>,
-    /// What it becomes; `None` when it goes away.
+    /// The new definition, or `None` if the app is deleted.
     pub to: Option<Arc<App>>,
-    /// What it runs while it waits for its dependencies; `None`: nothing. This differs from `from`
-    /// when a superseded deployment never reached the app.
+    /// The definition that the app runs while it waits for its dependencies, if any. This differs
+    /// from `from` when a superseded deployment never reached the app.
     pub meanwhile: Option<Arc<App>>,
 }
 
 impl Change {
-    /// That of one app, among changes in the order of their ids.
+    /// Finds an app's change in a list that is sorted by app id.
     pub fn find<'a>(changes: &'a [Self], app: &AppId) -> Option<&'a Self> {
         changes.get(
             changes
@@ -76,7 +76,7 @@ impl Change {
         )
     }
 
-    /// Whether it is of a pod.
+    /// Whether the change concerns a pod.
     pub fn is_pod(&self) -> bool {
         self.from
             .iter()
@@ -85,20 +85,20 @@ impl Change {
     }
 }
 
-/// A change of apps under way.
+/// A change of apps in progress.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Deployment {
     /// Its uuid.
     pub id: String,
-    /// The version of what it brings.
+    /// The version that it deploys.
     pub version: Version,
-    /// What it changes, in the order of their ids, as in each step; these apps are locked.
+    /// The changes, sorted by app id like the actions of each step. These apps are locked.
     pub changes: Vec<Change>,
-    /// Its steps; the actions of one run side by side.
+    /// The steps. The actions of one step run in parallel.
     pub steps: Vec<Vec<Action>>,
-    /// The step under way, from 0.
+    /// The index of the current step.
     pub step: usize,
-    /// What the groups that it changes were before.
+    /// The previous states of the groups that it changes.
     pub groups: Groups,
 }
 
@@ -108,7 +108,7 @@ impl Deployment {
         Change::find(&self.changes, app).is_some()
     }
 
-    /// What is being done to this app now.
+    /// The current action on this app.
     pub fn doing(&self, app: &AppId) -> Option<Kind> {
         let at = self
             .current()
@@ -117,7 +117,7 @@ impl Deployment {
         self.current().get(at).map(|action| action.kind)
     }
 
-    /// The actions under way.
+    /// The actions of the current step.
     pub fn current(&self) -> &[Action] {
         self.steps.get(self.step).map_or(&[], Vec::as_slice)
     }
@@ -130,7 +130,7 @@ impl Deployment {
         all.filter(|change| apps.contains(&change.app)).collect()
     }
 
-    /// The changes whose turn has not come: others are being made that they depend on.
+    /// The changes that still wait for changes of their dependencies.
     pub fn held(&self) -> Vec<&Change> {
         let works = |action: &&Action| matches!(action.kind, Kind::Scale | Kind::Restart);
         let left = self.steps.iter().skip(self.step);
@@ -145,9 +145,11 @@ impl Deployment {
     }
 }
 
-/// The steps that bring `changes` about: stop, start, then scale and restart, side by side those
-/// of one layer. `stale` tells whether an app has instances of an outdated configuration, which a
-/// mere change of numbers would leave behind.
+/// The steps that apply `changes`: stop, start, then scale and restart, with the apps of one layer
+/// in parallel.
+///
+/// `stale` tells whether an app has instances of an outdated configuration, which scaling alone
+/// would not replace.
 pub fn plan(
     changes: &[Change],
     stale: impl Fn(&AppId) -> bool,

@@ -1,4 +1,4 @@
-//! What the master and the probes report, and what deadlines bring.
+//! Handles the master's events, probe results and deadlines.
 
 use std::net::IpAddr;
 
@@ -40,7 +40,7 @@ impl Core {
         self.restart_deadlines(now);
     }
 
-    /// An agent is left from now on, or counts again.
+    /// Handles an agent that starts or stops being vacated.
     pub(in crate::core) fn on_absence(&mut self, agent: &AgentId) {
         let there = |i: &Instance| i.task.as_ref().is_some_and(|task| task.agent == *agent);
         let apps = self.tasks_where(there).into_iter().map(|(app, _)| app);
@@ -83,7 +83,7 @@ impl Core {
             task.is_some_and(|task| task.is_called(&update.task))
         });
         let Some((app, id, _)) = known else {
-            // It was forgotten while it was unreachable, or replaced.
+            // The task was expunged while it was unreachable, or has been replaced.
             self.scheduler.discard_orphan(update, None);
             self.tell_stranger(update);
             return;
@@ -103,8 +103,8 @@ impl Core {
                 self.on_health_found(now, &app, &id, said);
             }
             S::TaskUnreachable => self.on_unreachable(now, &app, &id),
-            // The master never heard of it: nothing runs when nothing was ever heard of it,
-            // else it may run on an agent that the master does not know yet.
+            // The master does not know the task. If it never had an update, it is not running.
+            // Otherwise it may run on an agent that has not reregistered yet.
             S::TaskUnknown => {
                 let heard = self.instance_mut(&app, &id).and_then(|i| i.task.as_ref());
                 if heard.is_some_and(|task| task.heard) {
@@ -137,7 +137,7 @@ impl Core {
         task.give_up_at = None;
         task.unreachable_since = None;
         task.inactive = false;
-        // A late STAGING after RUNNING comes from reconciliation and tells nothing new.
+        // A late STAGING after RUNNING comes from reconciliation and is ignored.
         let back = was.0 == TaskState::TaskRunning && state != TaskState::TaskKilling;
         if !back {
             task.state = state;
@@ -163,7 +163,7 @@ impl Core {
         }
     }
 
-    /// A task that starts says what it waits for, such as an image that is being pulled.
+    /// Records what a starting task waits for, such as an image that is being pulled.
     fn on_waiting(&mut self, app: &AppId, id: &InstanceId, update: &Update) {
         let task = self
             .instance_mut(app, id)
@@ -178,7 +178,7 @@ impl Core {
         }
     }
 
-    /// A task has a network of its own, and these addresses there.
+    /// Records the addresses of a task with its own network.
     pub(in crate::core) fn on_addresses(&mut self, task_id: &TaskId, addresses: Vec<IpAddr>) {
         let Some((app, id, _)) = InstanceId::of_task(task_id.as_str()) else {
             return;
@@ -246,7 +246,7 @@ impl Core {
             self.dirty.insert(app.clone());
             self.scheduler.wake();
         }
-        // One that stayed would keep its resources for ever.
+        // A remaining executor would keep its resources forever.
         if let Some(executor) = crate::core::launch::executor_of(&spec, &task.id) {
             self.call(Call::ShutdownExecutor {
                 agent: task.agent.clone(),
@@ -258,7 +258,7 @@ impl Core {
             return;
         };
         state.note_termination(now, id, &task, update);
-        // An offer that was withdrawn in the meantime says nothing about the app.
+        // A launch that failed because its offer was rescinded is not the app's fault.
         let by_offer = update.reason == Some(allotment_framework_sdk::api::Reason::InvalidOffers);
         let config = state.spec.version_info.last_config_change_at;
         if failed && !by_offer && spec.version_info.last_config_change_at == config {
@@ -346,13 +346,13 @@ impl Core {
         for (app, id) in gone {
             self.remove_instance(&app, &id);
         }
-        // A launch delay that is over needs offers again, behind whatever filters were set.
+        // When a launch delay ends, offers must be revived past any filters.
         if self.delays_ended(now) {
             self.scheduler.wake();
         }
     }
 
-    /// Whether a launch delay ended since the last time this was asked.
+    /// Whether a launch delay has ended since the last call.
     fn delays_ended(&mut self, now: Timestamp) -> bool {
         let mut ended = false;
         for state in self.apps.values_mut() {

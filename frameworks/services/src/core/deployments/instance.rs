@@ -1,4 +1,4 @@
-//! Instances: what is wanted once and may run as one task after another.
+//! Instances. Each is one desired copy of an app, and may run as several tasks in succession.
 
 use std::cmp::Reverse;
 use std::net::IpAddr;
@@ -16,86 +16,86 @@ use crate::core::pod::Part;
 use crate::core::resident::Home;
 use crate::core::traffic::Traffic;
 
-/// What shall become of an instance.
+/// The desired state of an instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Goal {
-    /// It shall run; when its task ends another is launched.
+    /// The instance should run. When its task ends, another is launched.
     Run,
-    /// It shall end for good.
+    /// The instance should stop permanently.
     Stop,
 }
 
-/// One wanted copy of an app.
+/// One desired copy of an app.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Instance {
-    /// Its name, kept from task to task.
+    /// The instance's id, which stays the same from task to task.
     pub id: InstanceId,
     /// The definition its task was, or will be, launched with.
     pub app: Arc<App>,
-    /// The number of its present or next task, from 1.
+    /// The number of its current or next task, from 1.
     pub incarnation: u32,
-    /// What shall become of it.
+    /// The desired state.
     pub goal: Goal,
-    /// Its task; `None` while it waits for an offer.
+    /// Its task, or `None` while it waits for an offer.
     pub task: Option<Task>,
     /// Where its persistent volumes are, once it has some.
     pub home: Option<Home>,
 }
 
-/// A launched task; of a pod, all its tasks as one.
+/// A launched task. For a pod, all its tasks as one.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Task {
-    /// Its id; of a pod, that of its first container.
+    /// The task's id. For a pod, that of its first container.
     pub id: TaskId,
-    /// Of a pod: one for each container.
+    /// For a pod, one task for each container.
     pub parts: Vec<Part>,
-    /// What its check found last.
+    /// The latest result of its check.
     pub found: Option<Found>,
-    /// Where it runs.
+    /// The agent that it runs on.
     pub agent: AgentId,
     /// That agent's host name.
     pub host: String,
     /// The address of that agent, where its ports can be reached.
     pub address: String,
-    /// What constraints see of that agent.
+    /// That agent's fields, as constraints see them.
     pub place: Place,
     /// Its host ports, in the order of the definitions.
     pub ports: Vec<u16>,
-    /// The addresses of its own that it has on a network of its own, once they are heard of.
+    /// The addresses on its own network, once they are reported.
     pub own_addresses: Vec<IpAddr>,
-    /// What its start waits for, in the agent's words.
+    /// The agent's message about what the start is waiting for.
     pub waits_for: Option<String>,
-    /// The latest state heard; TASK_STAGING before any.
+    /// The latest reported state. TASK_STAGING before the first update.
     pub state: TaskState,
     /// When it was launched.
     pub staged_at: Timestamp,
-    /// When it was first heard to run.
+    /// When it was first reported as running.
     pub started_at: Option<Timestamp>,
-    /// Anything was heard of it.
+    /// Whether any update was received for it.
     pub heard: bool,
-    /// When a launch that nothing is heard of is killed.
+    /// When the task is killed if no update has arrived.
     pub give_up_at: Option<Timestamp>,
-    /// When the kill that is under way is repeated.
+    /// When the pending kill is retried.
     pub kill_again_at: Option<Timestamp>,
-    /// Since when its agent cannot be reached.
+    /// Since when its agent has been unreachable.
     pub unreachable_since: Option<Timestamp>,
-    /// Unreachable for so long that it is replaced.
+    /// The task has been unreachable for so long that it is replaced.
     pub inactive: bool,
     /// One per health check.
     pub health: Vec<CheckState>,
-    /// One per readiness check; alive once it is ready.
+    /// One per readiness check. Each is alive once the task is ready.
     pub readiness: Vec<CheckState>,
-    /// What load balancers know of it.
+    /// The task's state for load balancers.
     pub traffic: Traffic,
 }
 
 impl Task {
-    /// Whether the master means this, or a part of it, by that id.
+    /// Whether `id` is that of this task or of one of its containers.
     pub fn is_called(&self, id: &TaskId) -> bool {
         self.id == *id || self.parts.iter().any(|part| part.id == *id)
     }
 
-    /// What the master is asked about, or told to kill: the tasks that have not ended, and their agent.
+    /// The non-terminal tasks with their agent, for reconciliation and kills.
     pub fn live(&self) -> impl Iterator<Item = (TaskId, Option<AgentId>)> {
         let parts = self
             .parts
@@ -108,12 +108,12 @@ impl Task {
             .map(|id| (id.clone(), Some(self.agent.clone())))
     }
 
-    /// Withdrawn, or being killed.
+    /// Whether the task is withdrawn or being killed.
     pub fn is_dying(&self) -> bool {
         self.kill_again_at.is_some()
     }
 
-    /// A health check that says no.
+    /// The first failing health check.
     pub fn failed_check(&self) -> Option<&CheckState> {
         self.health
             .iter()
@@ -129,19 +129,20 @@ impl Task {
         }
     }
 
-    /// Every check is alive; true without checks.
+    /// Whether every health check is alive. True without checks.
     pub fn all_alive(&self) -> bool {
         self.health.iter().all(|check| check.alive)
     }
 }
 
 impl Instance {
-    /// Of which configuration it is.
+    /// The version of the instance's configuration.
     pub fn config(&self) -> Version {
         self.app.version_info.last_config_change_at
     }
 
-    /// Whether it does its work: running, healthy, once found ready, and nobody is killing it.
+    /// Whether the instance is serving: it is running and healthy, has passed its readiness checks,
+    /// and is not being killed.
     pub fn is_ready(&self) -> bool {
         self.goal == Goal::Run
             && self.task.as_ref().is_some_and(|task| {
@@ -151,18 +152,18 @@ impl Instance {
             })
     }
 
-    /// Launched, and not out of reach.
+    /// Whether the instance is launched and not unreachable.
     pub fn does_something(&self) -> bool {
         let task = self.task.as_ref();
         task.is_some_and(|task| task.state != TaskState::TaskUnreachable)
     }
 
-    /// Unreachable for so long that it is replaced.
+    /// Whether the instance has been unreachable for so long that it is replaced.
     pub fn is_inactive(&self) -> bool {
         self.task.as_ref().is_some_and(|task| task.inactive)
     }
 
-    /// When a replacement falls due, if none did yet.
+    /// When the unreachable instance will be replaced, unless it already was.
     pub fn inactive_at(&self) -> Option<Timestamp> {
         let task = self.task.as_ref().filter(|task| !task.inactive)?;
         let since = task.unreachable_since?;
@@ -174,7 +175,7 @@ impl Instance {
         }
     }
 
-    /// When it is forgotten.
+    /// When the unreachable instance will be expunged.
     pub fn expunge_at(&self) -> Option<Timestamp> {
         let since = self.task.as_ref()?.unreachable_since?;
         match self.app.unreachable_strategy {
@@ -185,8 +186,8 @@ impl Instance {
         }
     }
 
-    /// The order in which instances are given up: waiting ones, then unreachable, staging,
-    /// starting, not ready, ready; ties by age as `selection` says, then by id.
+    /// The order in which instances are stopped: waiting, unreachable, staging, starting, not
+    /// ready, ready. Ties are broken by age according to `selection`, then by id.
     pub fn kill_key(&self, selection: KillSelection) -> (u8, Reverse<u64>, u64, InstanceId) {
         let Some(task) = &self.task else {
             return (0, Reverse(0), 0, self.id.clone());

@@ -2,10 +2,11 @@
 //!
 //! - [`deployment`], [`rolling`], `change`: the steps of a change. [`dependencies`]: their order.
 //! - `supersede`: the unfinished work that a new deployment inherits. `rehearsal`: dry runs.
-//! - [`instance`], [`backoff`], `converge`: desired against running instances.
+//! - [`instance`], [`backoff`], `converge`: reconciles desired and running instances.
 //! - [`traffic`]: readiness and withdrawal. `rollback`: automatic rollback.
-//! - [`resident`]: instances with data; `volume_claims`: an operator moves or abandons it.
-//! - `tags`: image digests. `events`: what the master reports.
+//! - [`resident`]: instances with persistent data. `volume_claims`: an operator moves or abandons
+//!   that data.
+//! - `tags`: image digests. `events`: handles the master's events.
 
 pub mod backoff;
 pub(super) mod change;

@@ -1,5 +1,4 @@
-//! What a change would do, told without doing it: its steps, the fields that change, and what
-//! becomes of each instance.
+//! Dry runs: the steps of a change, the fields that it changes, and its effect on each instance.
 
 use std::sync::Arc;
 
@@ -16,11 +15,11 @@ use crate::core::instance::Goal;
 use crate::core::view::{definition, steps_view};
 use crate::core::{Core, spread};
 
-/// Fields that tell of a change and are none.
+/// Version fields, which are not reported as differences.
 const DATES: [&str; 2] = ["version", "versionInfo"];
 
 impl Core {
-    /// The steps of a change, and with `changes` what they do.
+    /// The steps of a change, and with `changes` also their effects.
     pub(in crate::core) fn rehearsal(
         &self,
         now: Timestamp,
@@ -91,7 +90,7 @@ impl Core {
         })
     }
 
-    /// The instances that end by this change.
+    /// The instances that this change would stop.
     fn ending(&self, change: &Change, kind: Option<Kind>) -> Vec<InstanceId> {
         let all = self.fleet(&change.app);
         let Some(to) = &change.to else {

@@ -1,10 +1,10 @@
-//! Apps with persistent volumes: each instance goes back to the agent that has its data.
+//! Apps with persistent volumes: each instance returns to the agent that has its data.
 //!
-//! Volumes are made of reserved disk, with an offer of their own; the next offer of that agent holds
-//! them, and the instance starts there. Replaced instances stay where they are and are started anew.
-//! When an app is scaled down its instances are *parked*: they come back with their data.
-//! Volumes that are *left* for good are destroyed as soon as they are offered. Only what is written down
-//! as such is: nothing that an earlier life of this framework may have kept.
+//! Volumes are created from reserved disk, using one offer. The next offer of that agent contains
+//! them, and the instance starts there. Replaced instances restart on the same agent. When an app
+//! is scaled down, its instances are *parked* and later return with their data. Abandoned volumes
+//! are destroyed as soon as they are offered. Only volumes that are recorded as abandoned are
+//! destroyed, never ones that an earlier run of this framework may have kept.
 
 use std::time::Duration;
 
@@ -20,28 +20,29 @@ use crate::core::instance::{Goal, Instance};
 use crate::core::place::{Reason, Room};
 use crate::core::{disks, spread};
 
-/// Volumes that are not offered for so long after they were to be made were refused.
+/// If volumes are not offered within this time after their creation was requested, the request was
+/// rejected.
 const MADE_WITHIN: Duration = Duration::from_secs(10);
-/// Offers are wanted for so long after somebody left his volumes: his tasks have ended by then.
+/// How long offers are requested after volumes were abandoned. Their tasks have ended by then.
 const CLEARED_WITHIN: Duration = Duration::from_secs(60);
 
-/// Where an instance has its volumes.
+/// The location of an instance's volumes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Home {
     /// The agent.
     pub agent: AgentId,
-    /// When they were to be made.
+    /// When their creation was requested.
     pub since: Timestamp,
-    /// They were offered since.
+    /// Whether they have been offered since.
     pub exists: bool,
-    /// The role that they are kept for, unless that is the framework's.
+    /// The role that they are reserved for, unless that is the framework's.
     pub role: Option<Role>,
 }
 
-/// Where volumes are that nobody wants any more: agent and role, as in [`Home`].
+/// The location of abandoned volumes: agent and role, as in [`Home`].
 pub(in crate::core) type Left = (AgentId, Option<Role>);
 
-/// An instance that is not wanted now and keeps its data.
+/// An instance that is scaled away but keeps its data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Parked {
     /// The number of its next task.
@@ -51,7 +52,7 @@ pub struct Parked {
 }
 
 impl App {
-    /// Its persistent volumes: where they are found, and how they are made.
+    /// The app's persistent volumes, each with its path and specification.
     pub fn kept_volumes(&self) -> impl Iterator<Item = (&str, &Persistent)> {
         let volumes = self.container.iter().flat_map(|c| &c.volumes);
         volumes.filter_map(|volume| match volume {
@@ -70,8 +71,8 @@ impl App {
     }
 }
 
-/// The id of a volume, unique among the frameworks of a role. Only the last part of the instance's own
-/// id is in it, for that may be long.
+/// The id of a volume, unique among the frameworks of a role. It contains only the last part of the
+/// instance's id, which may be long.
 pub fn volume_id(framework: &str, instance: &InstanceId, path: &str) -> String {
     let instance = instance.as_str();
     let uuid = instance.rsplit_once("instance-");
@@ -79,7 +80,8 @@ pub fn volume_id(framework: &str, instance: &InstanceId, path: &str) -> String {
     format!("{framework}#{path}#{uuid}")
 }
 
-/// The disk that is reserved just for these volumes, unless their agent reserves all of it.
+/// The disk that was reserved dynamically for these volumes. `None` if their agent reserves all of
+/// it statically.
 fn reserved_for(volumes: &Resources) -> Option<Resources> {
     let reserved = volumes.relotted(Lot::without_volume).filter(|_, lot| {
         let last = lot.reservations().last();
@@ -89,7 +91,7 @@ fn reserved_for(volumes: &Resources) -> Option<Resources> {
 }
 
 impl Core {
-    /// The volumes of an instance, if a room has them all. Their ids identify them: a MOUNT disk
+    /// The volumes of an instance, if an offer has them all. Their ids identify them: a MOUNT disk
     /// has its own size, and an operator may have resized the others.
     fn volumes_in(&self, room: &Room, app: &App, instance: &InstanceId) -> Option<Resources> {
         if room.volumes.is_empty() {
@@ -109,7 +111,7 @@ impl Core {
         Some(volumes)
     }
 
-    /// The volumes that a new instance would get in a room, if its disks suffice.
+    /// The volumes that a new instance would get from an offer, if its disks suffice.
     fn new_volumes(&self, room: &Room, app: &App, instance: &InstanceId) -> Option<Resources> {
         let wanted = app.root_volume_size().saturating_add(app.amounts().disk);
         if room.left.plain().disk() < wanted {
@@ -135,8 +137,8 @@ impl Core {
         Some(volumes)
     }
 
-    /// Leaves of the rooms that suit a resident instance the one with its volumes; where it has none
-    /// yet they are made in one of them.
+    /// Restricts a resident instance's suitable offers to the one with its volumes. If it has no
+    /// volumes yet, creates them in one of those offers.
     pub(in crate::core) fn find_home(
         &mut self,
         now: Timestamp,
@@ -168,16 +170,18 @@ impl Core {
         }
         let is_refused = is_missing && !is_here && !home.exists && now > home.since + MADE_WITHIN;
         if is_refused {
-            // Should it have been made after all, it is destroyed.
+            // If the volumes were created after all, they will be destroyed.
             self.leave_home(&spec.id, id);
             self.save_instance(&spec.id, id);
             self.scheduler.wake();
         }
     }
 
-    /// Leaves of the waiting `others` those that may start although `stuck` cannot, since each has an
-    /// agent of its own to go to; whether there are any. Under constraints a new one waits its turn:
-    /// it might take the very place that an earlier one has to return to.
+    /// Keeps those of the waiting `others` that may start although `stuck` cannot, because each has
+    /// its own agent. Returns whether any remain.
+    ///
+    /// With constraints, a new instance waits its turn, because it might take the agent that an
+    /// earlier one must return to.
     pub(in crate::core) fn may_overtake(
         &self,
         app: &AppId,
@@ -194,7 +198,7 @@ impl Core {
         !others.is_empty()
     }
 
-    /// Has volumes made in the first room that suits and that nobody uses in this turn.
+    /// Creates the volumes in the first suitable offer that is unused in this round.
     fn make_home(
         &mut self,
         now: Timestamp,
@@ -209,7 +213,7 @@ impl Core {
             .peekable();
         let is_possible = could.peek().is_some();
         let found = could.find(|(_, room)| !room.offer.is_used());
-        // The rest of an offer with launches is refused for `decline_for`, so ask for it again.
+        // The rest of an offer with launches is declined for `decline_for`, so request it again.
         if is_possible {
             self.scheduler.wake();
         }
@@ -220,7 +224,7 @@ impl Core {
             room.offer.operate(Operation::Reserve(disk));
         }
         room.offer.operate(Operation::Create(volumes));
-        // What is left comes back with the volumes.
+        // The remaining resources are offered again with the volumes.
         room.left = Resources::EMPTY;
         let agent = room.offer.agent.clone();
         let role = self.own_role(spec);
@@ -239,7 +243,7 @@ impl Core {
         self.save_instance(&spec.id, id);
     }
 
-    /// Takes an instance's volumes out of its room; what its task has of them.
+    /// Takes an instance's volumes out of its offer, and returns them as resources for its task.
     pub(in crate::core) fn take_home(
         &mut self,
         spec: &App,
@@ -259,7 +263,7 @@ impl Core {
         volumes
     }
 
-    /// Destroys volumes that were left, and forgets those that are gone.
+    /// Destroys abandoned volumes, and forgets those that no longer exist.
     pub(in crate::core) fn clear_out(&mut self, rooms: &mut [Room]) {
         for (id, (agent, role)) in self.left.clone() {
             let role = role.unwrap_or_else(|| self.settings.role.clone());
@@ -287,7 +291,7 @@ impl Core {
                         room.offer.operate(unreserve);
                     }
                 }
-                // With the next offer.
+                // The offer is already used, so retry with the next one.
                 Some(_) => {
                     self.littered = true;
                     self.scheduler.wake();
@@ -301,7 +305,7 @@ impl Core {
         }
     }
 
-    /// Nobody wants the data any more that this instance has there.
+    /// Marks an instance's volumes at this location for destruction.
     pub(super) fn leave(&mut self, id: &InstanceId, home: Home) {
         if let Some(role) = &home.role {
             self.take_on_role(role.clone());
@@ -311,7 +315,7 @@ impl Core {
         self.save_left(id);
     }
 
-    /// Whether offers are wanted to clear volumes out that were left.
+    /// Whether offers are needed to destroy abandoned volumes.
     pub(in crate::core) fn clears_out(&mut self, now: Timestamp) -> bool {
         if std::mem::take(&mut self.littered) {
             self.clears_until = Some(now + CLEARED_WITHIN);
@@ -320,7 +324,7 @@ impl Core {
         self.clears_until.is_some()
     }
 
-    /// The instance's data is not wanted any more.
+    /// Abandons the instance's volumes.
     pub(in crate::core) fn leave_home(&mut self, app: &AppId, id: &InstanceId) {
         let instance = self.instance_mut(app, id);
         if let Some(home) = instance.and_then(|instance| instance.home.take()) {
@@ -328,7 +332,7 @@ impl Core {
         }
     }
 
-    /// Keeps what an instance that goes left behind, for as long as there is its app.
+    /// Keeps the volumes of a removed instance for as long as its app exists.
     pub(in crate::core) fn park(&mut self, app: &AppId, instance: Instance) {
         let Some(home) = instance.home else {
             return;
@@ -345,7 +349,7 @@ impl Core {
         self.save_parked(app, &instance.id);
     }
 
-    /// Nobody wants the data of an app's parked instances any more.
+    /// Abandons the volumes of an app's parked instances.
     pub(in crate::core) fn forget_parked(&mut self, app: &AppId) {
         for (id, parked) in self.parked.remove(app).into_iter().flatten() {
             self.save_parked(app, &id);
@@ -353,7 +357,7 @@ impl Core {
         }
     }
 
-    /// The parked instance that comes back first.
+    /// Takes the parked instance that returns first.
     pub(in crate::core) fn unpark(&mut self, app: &AppId) -> Option<(InstanceId, Parked)> {
         let of_app = self.parked.get_mut(app)?;
         let (id, parked) = of_app.pop_first()?;
@@ -361,8 +365,8 @@ impl Core {
         Some((id, parked))
     }
 
-    /// As many resident instances as wanted, and in a restart each replaced where it is: as many at a
-    /// time as `minimumHealthCapacity` spares, and at least one.
+    /// Scales a resident app. In a restart, replaces instances in place: as many at a time as
+    /// `minimumHealthCapacity` allows, and at least one.
     pub(in crate::core) fn converge_resident(
         &mut self,
         now: Timestamp,

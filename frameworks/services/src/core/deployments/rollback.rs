@@ -18,7 +18,8 @@ use crate::core::instance::{Instance, Task};
 use crate::core::{Core, Effect, Link, why};
 
 /// A new instance replaces an old one after it has been ready for this long, as with Docker Swarm's
-/// default `update-monitor`. Otherwise one that crashes at once would take the old one along.
+/// default `update-monitor`. Otherwise an instance that crashes at once would still get the old one
+/// killed.
 const STABLE_FOR: Duration = Duration::from_secs(5);
 /// One crash may be the agent's fault.
 const CRASHES_MAX: u32 = 3;
@@ -31,7 +32,7 @@ pub(in crate::core) struct Rollback {
     pub(in crate::core) deployment_id: String,
     pub(in crate::core) failed_version: Version,
     pub(in crate::core) restored_version: Version,
-    /// When it started.
+    /// When the rollback started.
     pub(in crate::core) timestamp: Version,
     pub(in crate::core) reason: String,
 }
@@ -43,14 +44,14 @@ pub(in crate::core) struct Watch {
     config: Version,
     previous: Arc<App>,
     progress_at: Timestamp,
-    /// The most new instances that were stable at once.
+    /// The highest number of new instances that were stable at once.
     n_stable: usize,
     n_stopping: usize,
     n_crashes: u32,
     failure: Option<String>,
-    /// Why the previous definition is not accepted any more.
+    /// Why the previous definition is no longer accepted.
     rejection: Option<String>,
-    /// When the update needs another look.
+    /// When the update must be examined again.
     pub(in crate::core) wake_at: Option<Timestamp>,
 }
 
@@ -63,7 +64,8 @@ impl Core {
                 || stable_at(instance).is_some_and(|at| at <= self.now))
     }
 
-    /// Starts, continues or ends the watch over an app's update, and rolls it back if it has failed.
+    /// Starts, continues or ends the monitoring of an app's update, and rolls it back if it has
+    /// failed.
     pub(in crate::core) fn watch_update(&mut self, now: Timestamp, app: &AppId) {
         let watch = self.watches.remove(app);
         let Some(spec) = self.apps.get(app).map(|state| Arc::clone(&state.spec)) else {
@@ -97,14 +99,14 @@ impl Core {
         Some((deployment, Change::find(&deployment.changes, app)?))
     }
 
-    /// `None` if there is nothing to go back to, or the deployment is itself a rollback.
+    /// `None` if there is nothing to roll back to, or the deployment is itself a rollback.
     fn new_watch(&self, now: Timestamp, spec: &App) -> Option<Watch> {
         if self.apps.get(&spec.id)?.rollback.is_some() {
             return None;
         }
         let config = spec.version_info.last_config_change_at;
         let from = self.update_of(&spec.id)?.1.from.as_ref()?;
-        // It returns to a configuration that still runs.
+        // The update reverts to a configuration that still runs.
         if config < from.version_info.last_config_change_at {
             return None;
         }
@@ -260,7 +262,7 @@ impl Core {
         Ok(())
     }
 
-    /// What `allot why` says about an app's rollback.
+    /// The line in `allot why` about an app's rollback.
     pub(in crate::core) fn explain_rollback(&self, app: &AppId) -> Option<String> {
         if let Some(watch) = self.watches.get(app) {
             return Some(match (&watch.failure, &watch.rejection) {

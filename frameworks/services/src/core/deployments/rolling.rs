@@ -1,11 +1,12 @@
-//! How far a rolling restart may go at this instant.
+//! Decides how far a rolling restart may proceed now.
 //!
-//! Marathon fixes its numbers when a restart begins; here they are derived anew from what runs,
-//! so that a restart continues after a failover and copes with instances that die under way.
+//! Marathon fixes its numbers when a restart begins. Here they are derived from the running
+//! instances each time, so a restart continues after a failover and copes with instances that die
+//! during it.
 
 use crate::core::app::UpgradeStrategy;
 
-/// What runs of an app that is being restarted.
+/// The instance counts of an app that is being restarted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Census {
     /// Running and healthy, of the old configuration.
@@ -14,22 +15,22 @@ pub struct Census {
     pub old_unready: u32,
     /// Running and healthy, of the new configuration.
     pub new_ready: u32,
-    /// Wanted, waiting or launched, ready or not, of the new configuration.
+    /// All instances of the new configuration: waiting or launched, ready or not.
     pub new_all: u32,
-    /// Being killed, of any configuration; they still hold resources.
+    /// Being killed, of any configuration. They still hold resources.
     pub dying: u32,
 }
 
-/// What to do now.
+/// The next actions of a rolling restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Moves {
     /// Old instances to kill that are not ready.
     pub kill_unready: u32,
     /// Old instances to kill that are ready.
     pub kill_ready: u32,
-    /// New instances to want in addition.
+    /// New instances to add.
     pub launch: u32,
-    /// New instances that are too many.
+    /// Surplus new instances to stop.
     pub drop: u32,
 }
 
@@ -40,8 +41,8 @@ pub fn moves(strategy: &UpgradeStrategy, target: u32, census: Census) -> Moves {
     let healthy_min = strategy.healthy_min(target);
     let mut capacity = strategy.capacity_max(target);
     let ready = census.old_ready + census.new_ready;
-    // Without room above and without leave to go below nothing could ever move: as in Marathon,
-    // one instance more may run for a while.
+    // If neither extra capacity nor reduced health is allowed, no progress is possible. As in
+    // Marathon, one more instance may then run temporarily.
     if capacity == healthy_min && ready >= healthy_min {
         capacity += 1;
     }
@@ -54,8 +55,8 @@ pub fn moves(strategy: &UpgradeStrategy, target: u32, census: Census) -> Moves {
     } else if census.new_all >= target && census.new_ready >= target {
         (census.old_unready, 0)
     } else {
-        // Too few are healthy to spare any. Old instances that do no work make room only where
-        // a new one needs it; they may yet recover.
+        // Too few instances are healthy to kill any. Unready old instances are killed only where a
+        // new one needs the room, because they may still recover.
         let room_wanted = missing.saturating_sub(launch).saturating_sub(census.dying);
         (census.old_unready.min(room_wanted), 0)
     };
@@ -79,8 +80,8 @@ mod tests {
         }
     }
 
-    /// A restart where everything that is asked for happens, in an order drawn by chance.
-    /// Returns the fewest ready and the most launched instances on the way.
+    /// Simulates a restart in which every action succeeds, in random order. Returns the minimum
+    /// number of ready instances and the maximum number of launched ones.
     fn play(
         strategy: UpgradeStrategy,
         before: u32,
@@ -134,7 +135,8 @@ mod tests {
             let played = play(strategy, before, sick, target, &chances);
             prop_assert!(played.is_some(), "the restart never ends");
             let (fewest, most) = played.unwrap_or_default();
-            // The oracle: the share of the target, or what there was when it was less.
+            // The oracle: the required share of the target, or the initial number of healthy
+            // instances if that is less.
             let floor = strategy.healthy_min(target).min(before - sick);
             prop_assert!(fewest >= floor, "{fewest} ready, {floor} promised");
             let ceiling = strategy.capacity_max(target).max(before);

@@ -27,7 +27,8 @@ pub(in crate::core) struct Inherited {
 }
 
 impl Core {
-    /// What a request inherits. It names the apps `named`, and changes those in `real`.
+    /// The work that a request inherits. The request names the apps in `named`, and changes those
+    /// in `real`.
     pub(in crate::core) fn inherited(
         &self,
         named: &BTreeSet<AppId>,

@@ -1,8 +1,8 @@
-//! Tags of images become digests once, when an app changes: every instance then runs the same image,
-//! a later scale-up and a rollback too.
+//! Resolves image tags to digests once, when an app changes, so that every instance runs the same
+//! image, even after a later scale-up or rollback.
 //!
-//! While its registry is asked an app launches nothing. Where that cannot be asked from here, agents go
-//! on with the tag.
+//! An app launches nothing while its tag is being resolved. If the registry is unreachable from
+//! here, agents use the tag.
 
 use std::sync::Arc;
 
@@ -11,9 +11,9 @@ use crate::core::id::{AppId, Version};
 use crate::core::{Core, Effect};
 
 impl Core {
-    /// Takes over what is known of the image of `app`, which replaces `present`: from that, from its
-    /// running instances, or from its own past, when an earlier version comes back. With
-    /// `forcePullImage` that is only good for more of the same instances.
+    /// Reuses a known digest for `app`, which replaces `present`: that of `present`, of its running
+    /// instances, or its own if it is a restored version. With `forcePullImage`, only scaling
+    /// reuses a digest.
     pub(in crate::core) fn keep_digest(&self, app: &mut App, present: Option<&App>, restart: bool) {
         let scales = !restart && present.is_some_and(|present| app.same_config(present));
         let docker = app.container.as_ref().and_then(|c| c.docker.as_ref());
@@ -28,7 +28,7 @@ impl Core {
         }
     }
 
-    /// Has registries asked about the tags of apps that changed.
+    /// Requests the digests for the tags of changed apps.
     pub(in crate::core) fn ask_about_tags(&mut self) {
         for id in std::mem::take(&mut self.untagged) {
             let Some(state) = self.apps.get_mut(&id) else {
@@ -48,7 +48,7 @@ impl Core {
         }
     }
 
-    /// The registry said what the tag means, or could not be asked.
+    /// Applies the result of resolving a tag, which may have failed.
     pub(in crate::core) fn on_tag(&mut self, id: &AppId, version: Version, digest: Option<String>) {
         let state = self.apps.get_mut(id);
         let Some(state) = state.filter(|state| state.asks_tag == Some(version)) else {
@@ -69,8 +69,8 @@ impl Core {
     }
 }
 
-/// The image whose tag is to be asked about. One that needs credentials of the app's own is left to
-/// agents, who have them.
+/// The image whose tag must be resolved. An image that needs the app's own credentials is left to
+/// the agents, which have them.
 fn unknown_tag(app: &App) -> Option<&str> {
     let docker = app.container.as_ref()?.docker.as_ref()?;
     let is_known = app.image_digest.is_some() || docker.image.contains('@');

@@ -1,8 +1,8 @@
 //! When an instance gets traffic, and its withdrawal before a kill.
 //!
-//! The master hears readiness calls. Traefik and marathon-lb read the list of apps again at each
-//! `status_update_event`, and skip tasks that are starting or being killed. One list therefore shows
-//! a new instance as running no later than it shows the one that it replaces as withdrawn.
+//! The master receives readiness calls. Traefik and marathon-lb reread the list of apps at each
+//! `status_update_event`, and skip tasks that are starting or being killed. The list therefore
+//! shows a new instance as running no later than it shows the one that it replaces as withdrawn.
 
 use std::time::Duration;
 
@@ -17,22 +17,22 @@ use crate::core::health::listening::PortWait;
 use crate::core::id::{AppId, InstanceId};
 use crate::core::instance::Task;
 
-/// What load balancers know of a task.
+/// A task's state for load balancers.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Traffic {
     /// The master relies on this framework for its readiness.
     pub(in crate::core) is_reported: bool,
-    /// It is listed as starting until it is ready for the first time.
+    /// The task is listed as starting until it is ready for the first time.
     pub(in crate::core) is_hidden: bool,
-    /// It is listed as being killed.
+    /// The task is listed as being killed.
     pub(in crate::core) is_withdrawn: bool,
-    /// Present until it listens.
+    /// Present until the task listens.
     pub(in crate::core) port_wait: Option<PortWait>,
     /// The master was asked to kill it.
     #[serde(skip)]
     pub(in crate::core) is_signalled: bool,
-    /// What this process told the master last.
+    /// The readiness that this process last reported to the master.
     #[serde(skip)]
     told: Option<bool>,
     /// Since when this process has seen it ready without a break.
@@ -104,13 +104,13 @@ impl Core {
             is_reported,
             is_hidden: has_peers && app.pod.is_none() && (port_wait.is_some() || app.has_checks()),
             port_wait,
-            // Its label says that already.
+            // The task's label already marks it as not ready.
             told: is_reported.then_some(false),
             ..Traffic::default()
         }
     }
 
-    /// Tells the master and the event stream which instances became ready, or ceased to be.
+    /// Reports readiness changes to the master and the event stream.
     pub(in crate::core) fn report_readiness(&mut self, now: Timestamp, app: &AppId) {
         let (mut changes, mut revealed, mut has_ready) = (Vec::new(), Vec::new(), false);
         for instance in self
@@ -177,7 +177,7 @@ impl Core {
     }
 
     /// Continues a kill after a subscription. The shutdown delay starts again, because the
-    /// withdrawal may not have reached anybody.
+    /// withdrawal may not have been delivered.
     pub(in crate::core) fn resume_kill(&mut self, now: Timestamp, app: &AppId, id: &InstanceId) {
         let default = self.settings.shutdown_delay;
         let Some(instance) = self.instance_mut(app, id) else {

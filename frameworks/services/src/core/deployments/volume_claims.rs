@@ -99,7 +99,7 @@ impl Core {
     }
 
     fn move_home(&mut self, app: &AppId, id: &InstanceId, agent: AgentId) {
-        // An earlier attempt to create the volumes there must not be cleaned up any more.
+        // Cancel the cleanup of an earlier attempt to create the volumes on that agent.
         if self.left.get(id).is_some_and(|(there, _)| *there == agent) {
             self.left.remove(id);
             self.save_left(id);

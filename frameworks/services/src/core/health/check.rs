@@ -1,5 +1,5 @@
-//! Checks in Marathon's newer words: `check` of an app, `check` and `healthCheck` of a pod's
-//! container. Agents make them; a plain check tells what it found and judges nothing.
+//! Checks in Marathon's newer format: `check` of an app, and `check` and `healthCheck` of a pod's
+//! container. Agents run them. A plain check only reports its result.
 
 use allotment_proto::mesos::{self, check_info};
 use allotment_types::shell;
@@ -7,40 +7,40 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::ports::Port;
 
-/// What is asked, and how often.
+/// A check's action and timing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Check {
-    /// What is asked.
+    /// The action to perform.
     #[serde(flatten)]
     pub question: Question,
-    /// From the start to the first.
+    /// The time from the start to the first check.
     pub delay_seconds: u32,
-    /// Between two.
+    /// The interval between two checks.
     pub interval_seconds: u32,
-    /// Longer is no answer.
+    /// A check that takes longer has no result.
     pub timeout_seconds: u32,
-    /// Of a health check: failures are ignored for so long, until the first success.
+    /// For a health check: failures are ignored for this long, until the first success.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grace_period_seconds: Option<u32>,
-    /// Of a health check: so many in a row kill the container.
+    /// For a health check: the number of consecutive failures that kills the container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_consecutive_failures: Option<u32>,
 }
 
-/// The three kinds.
+/// The three kinds of check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Question {
     /// The status of a GET.
     Http(Socket),
-    /// Whether a connection is taken.
+    /// Whether a connection is accepted.
     Tcp(Socket),
     /// The exit code of a command.
     Exec(Exec),
 }
 
-/// Where is asked: at one of `endpoint`, `port` and `port_index`.
+/// The target of a check, given by one of `endpoint`, `port` and `port_index`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Socket {
@@ -50,7 +50,7 @@ pub struct Socket {
     /// A port by its number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
-    /// A port by its place in the definition.
+    /// A port by its index in the definition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port_index: Option<usize>,
     /// For HTTP.
@@ -61,13 +61,13 @@ pub struct Socket {
     pub scheme: Option<String>,
 }
 
-/// Something to run.
+/// A command to run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Exec {
-    /// What.
+    /// The command.
     pub command: Program,
-    /// Whether `argv` names a program, and not arguments for that of an image.
+    /// Whether `argv` names a program, instead of arguments for the image's entrypoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub override_entrypoint: Option<bool>,
 }
@@ -78,33 +78,33 @@ pub struct Exec {
 pub enum Program {
     /// A line for `/bin/sh -c`.
     Shell(String),
-    /// Words as they are.
+    /// A list of arguments, run without a shell.
     Argv(Vec<String>),
 }
 
-/// What a check found last, as `checkResult` prints it.
+/// The latest result of a check, as `checkResult` prints it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase", rename_all_fields = "camelCase")]
 pub enum Found {
-    /// An answer came.
+    /// An HTTP response was received.
     Http {
         /// Its status.
         status_code: u32,
     },
-    /// A connection was tried.
+    /// A connection was attempted.
     Tcp {
-        /// It was taken.
+        /// The connection was accepted.
         succeeded: bool,
     },
-    /// The command ended.
+    /// The command exited.
     Exec {
-        /// With what.
+        /// Its exit code.
         exit_code: i32,
     },
 }
 
 impl Found {
-    /// `None` before the first check, and after one without an answer.
+    /// `None` before the first check, and after one without a result.
     pub fn of(status: &mesos::CheckStatusInfo) -> Option<Self> {
         Some(match (status.http, status.tcp, status.command) {
             (Some(http), ..) => Self::Http {
@@ -121,7 +121,7 @@ impl Found {
 }
 
 impl Program {
-    /// As a line of shell.
+    /// The command as a shell line.
     pub fn line(&self) -> String {
         match self {
             Self::Shell(line) => line.clone(),
@@ -143,7 +143,7 @@ impl Program {
     }
 }
 
-/// Words that a shell takes as they are.
+/// Quotes words for a shell.
 pub(in crate::core) fn quoted(words: &[String]) -> String {
     let words = words.iter().map(|word| shell::quote(word));
     words.collect::<Vec<_>>().join(" ")
@@ -160,7 +160,7 @@ impl Socket {
 }
 
 impl Check {
-    /// As the agent understands it, for an instance with these ports.
+    /// The check in the agent's format, for an instance with these ports.
     pub(in crate::core) fn to_wire(&self, ports: &[Port<'_>]) -> Option<mesos::CheckInfo> {
         let mut wire = mesos::CheckInfo {
             delay_seconds: Some(self.delay_seconds.into()),

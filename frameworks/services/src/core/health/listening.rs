@@ -10,19 +10,19 @@ use crate::core::app::App;
 use crate::core::instance::Task;
 use crate::core::{Probe, ports};
 
-/// Many apps declare ports on which they never listen. Unless the app asks for it, a deployment
-/// waits no longer than this.
+/// The longest wait, unless the app explicitly asks to wait, because many apps declare ports on
+/// which they never listen.
 const WAIT_MAX: Duration = Duration::from_secs(15);
 /// The first and the longest pause between two probes.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// An instance does not listen yet.
+/// The state of waiting for an instance to listen.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct PortWait {
     #[serde(skip)]
     attempts: u32,
-    /// When the next probe is due; `None` while one is under way or the task does not run.
+    /// When the next probe is due. `None` while one is in progress or the task is not running.
     #[serde(skip)]
     pub(in crate::core) due: Option<Timestamp>,
     /// Why the latest probe failed.
@@ -43,7 +43,7 @@ impl PortWait {
     }
 }
 
-/// The probe of a running task, if it is due. The ports take turns.
+/// The probe of a running task, if it is due. The ports are probed in rotation.
 pub(super) fn due(app: &App, task: &mut Task, now: Timestamp) -> Option<Probe> {
     let wait = task.traffic.port_wait.as_mut()?;
     wait.due.take_if(|at| *at <= now)?;
@@ -61,7 +61,7 @@ pub(super) fn due(app: &App, task: &mut Task, now: Timestamp) -> Option<Probe> {
     })
 }
 
-/// Takes in the outcome of a probe, and returns whether the wait is over.
+/// Applies the outcome of a probe, and returns whether the wait has ended.
 pub(super) fn on_outcome(app: &App, task: &mut Task, now: Timestamp, outcome: &Outcome) -> bool {
     let started = task.started_at.unwrap_or(task.staged_at);
     let has_time = app.waits_for_port() == Some(true) || now < started + WAIT_MAX;

@@ -1,11 +1,10 @@
-//! Health as Marathon judges it, from the outcomes of probes that the edge performs.
+//! Evaluates health as Marathon does, from the outcomes of probes that the I/O layer performs.
 //!
-//! One thing differs on purpose: until the first success, within the grace period, a probe that
-//! failed is repeated soon (100 ms, doubling up to the interval) instead of a whole interval
-//! later, so that an instance counts as healthy shortly after it is.
+//! One difference is deliberate. Within the grace period and until the first success, a failed
+//! probe is retried soon (100 ms, doubling up to the interval) instead of a whole interval later.
+//! An instance therefore counts as healthy shortly after it is.
 //!
-//! [`check`]: checks that agents run. `probes`: those that this process runs. `suspects`: instances on
-//! agents that have stopped responding. [`listening`]: readiness without checks.
+//! [`check`]: checks that agents run. `probes`: those that this process runs. `suspects`: instances on agents that have stopped responding. [`listening`]: readiness without checks.
 
 pub mod check;
 pub mod listening;
@@ -19,24 +18,24 @@ use serde::{Deserialize, Serialize};
 
 use super::app::{HealthCheck, ReadinessCheck};
 
-/// How one probe ended.
+/// The result of one probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// An HTTP answer came.
+    /// An HTTP response with this status.
     Status(u16),
     /// The TCP connection was made.
     Connected,
-    /// Nothing useful came: refused, timed out, not HTTP.
+    /// The probe failed: refused, timed out, or not HTTP.
     Failed(String),
 }
 
-/// What one health check knows of one task.
+/// The state of one health check for one task.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct CheckState {
     /// The latest verdict.
     pub alive: bool,
-    /// Failures since the last success, those in grace aside.
+    /// Failures since the last success, excluding those in the grace period.
     pub consecutive_failures: u32,
     /// When it first succeeded, in milliseconds.
     pub first_success: Option<u64>,
@@ -46,32 +45,32 @@ pub struct CheckState {
     pub last_failure: Option<u64>,
     /// Why it last failed.
     pub last_failure_cause: Option<String>,
-    /// What a new instance that is not ready answered last, if it did.
+    /// The latest response status of a new instance that is not ready, if it responded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_status: Option<u16>,
-    /// When the next probe is due; `None` while one is under way or the task does not run.
+    /// When the next probe is due. `None` while one is in progress or the task is not running.
     #[serde(skip)]
     pub due: Option<Timestamp>,
-    /// The pause before the next early probe.
+    /// The delay before the next early probe.
     #[serde(skip)]
     quick: Duration,
 }
 
-/// What a probe's outcome means.
+/// The effect of a probe's outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// Nothing that anybody must hear.
+    /// No change to report.
     Same,
     /// The check became alive or ceased to be.
     Changed,
-    /// Too many failures in a row: the instance is to be killed.
+    /// Too many consecutive failures, so the instance must be killed.
     Kill,
 }
 
 const QUICK_FIRST: Duration = Duration::from_millis(100);
 
 impl CheckState {
-    /// The task runs: probe at once.
+    /// Starts probing immediately, because the task is running.
     pub fn begin(&mut self, now: Timestamp) {
         self.due = Some(now);
         self.quick = QUICK_FIRST;
@@ -82,8 +81,8 @@ impl CheckState {
         self.alive || self.consecutive_failures > 0
     }
 
-    /// Takes in what the agent found that asks in our stead, counts failures and kills. `is_news`
-    /// unless it was said before.
+    /// Applies the result of a check that the agent runs. The agent also counts failures and kills.
+    /// `is_news` is false if this result was reported before.
     pub fn on_found(&mut self, now: Timestamp, found: Result<(), &str>, is_news: bool) -> Verdict {
         let was = (self.is_known(), self.alive);
         match found {
@@ -109,7 +108,7 @@ impl CheckState {
         }
     }
 
-    /// Takes in what a new instance said when it was asked whether it is ready; whether it is now.
+    /// Applies the outcome of a readiness probe, and returns whether the instance is now ready.
     pub fn on_asked(&mut self, check: &ReadinessCheck, now: Timestamp, outcome: &Outcome) -> bool {
         self.last_status = match outcome {
             Outcome::Status(status) => Some(*status),
@@ -135,7 +134,7 @@ impl CheckState {
         false
     }
 
-    /// Takes in how a probe of a task that runs since `started` ended.
+    /// Applies the outcome of a health probe for a task that has run since `started`.
     pub fn on_outcome(
         &mut self,
         check: &HealthCheck,

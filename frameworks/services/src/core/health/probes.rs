@@ -1,7 +1,7 @@
-//! Asking instances whether they are healthy and ready, and what the answers mean.
+//! Health and readiness probes, and the handling of their results.
 //!
-//! The checks of a task are numbered: its health checks first, then its readiness checks. The
-//! latter are asked until they say yes once.
+//! A task's checks are numbered: health checks first, then readiness checks. A readiness check is
+//! probed until it succeeds once.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -32,7 +32,8 @@ pub(in crate::core) fn due(spec: &App, task: &mut Task, now: Timestamp) -> Vec<P
             continue;
         };
         state.due = None;
-        // What the agent checks falls due here when this process takes over.
+        // After a takeover, the checks that the agent runs also become due here, and must be
+        // skipped.
         let at = ports::asked(spec, check, &task.ports);
         let at = at.filter(|_| !spec.is_agents_check(i));
         asked.push((
@@ -86,7 +87,7 @@ pub(in crate::core) fn due(spec: &App, task: &mut Task, now: Timestamp) -> Vec<P
 }
 
 impl Core {
-    /// The agent performs a health check in our stead and said what it found last.
+    /// Applies the latest result of a health check that the agent runs.
     pub(in crate::core) fn on_health_found(
         &mut self,
         now: Timestamp,
@@ -111,7 +112,7 @@ impl Core {
         }
     }
 
-    /// The agent said what a task's check found.
+    /// Applies the result of a task's check, as the agent reported it.
     pub(in crate::core) fn on_checked(&mut self, task_id: &TaskId, found: Option<Found>) {
         let Some((app, id, _)) = InstanceId::of_task(task_id.as_str()) else {
             return;

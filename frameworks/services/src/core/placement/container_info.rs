@@ -1,8 +1,8 @@
-//! An app's container in Mesos' words: what an agent is told of image, volumes and networks.
+//! Converts an app's container to Mesos' messages: image, volumes and networks.
 //!
-//! Docker's containers are described by [`DockerInfo`], Mesos' own by an image and the networks
-//! beside it; agents make the same of both. Secrets go by reference and are filled in by the edge,
-//! so that none is in the store.
+//! Docker containers are described by [`DockerInfo`], and Mesos containers by an image and separate
+//! networks. Agents treat both alike. Secrets are passed by reference and filled in by the I/O
+//! layer, so that none is in the store.
 
 use std::borrow::Cow;
 
@@ -20,12 +20,12 @@ use crate::core::container::{
 use crate::core::names::ALIAS_PARAMETERS;
 use crate::core::ports::{Port, labels_of};
 
-/// What agents call the network on which a container has nothing but itself.
+/// The agents' name for a network with only loopback.
 const NO_NETWORK: &str = "none";
-/// And the one that they make by themselves.
+/// The agents' name for their built-in bridge network.
 pub(in crate::core) const BRIDGE: &str = "bridge";
 
-/// What an instance with these ports runs, and in what.
+/// The command and container of an instance with these ports.
 pub fn command(app: &App, ports: &[Port<'_>]) -> Command {
     let program = program(app);
     if app.container.is_none() && !app.has_own_network() && !app.tty {
@@ -66,7 +66,7 @@ pub(in crate::core) fn describe(app: &App, ports: &[Port<'_>]) -> ContainerInfo 
     if let (Engine::Docker, Some(docker)) = (container.engine, &docker) {
         info.r#type = Type::Docker.into();
         info.docker = Some(as_docker(docker, network, ports));
-        // Docker's own words name every network but those of its users.
+        // `DockerInfo` can name every network except user-defined ones.
         if as_docker_network(network) == DockerNetwork::User {
             info.network_infos = vec![network_info(network, &[])];
         }
@@ -98,7 +98,7 @@ fn linux(asked: &LinuxInfo) -> mesos::LinuxInfo {
     }
 }
 
-/// The variables by which agents learn of external volumes.
+/// The environment variables that pass external volumes to the agent.
 pub(in crate::core) fn external_volumes(app: &App) -> Vec<(String, String)> {
     let mut env = Vec::new();
     let mut digits = std::iter::once(String::new()).chain((1..).map(|n: u32| n.to_string()));
@@ -137,7 +137,7 @@ pub(in crate::core) fn external_volumes(app: &App) -> Vec<(String, String)> {
     env
 }
 
-/// The very image that the tag meant; there is no need to ask for that again.
+/// Pins the image to its resolved digest, which needs no forced pull.
 fn pinned<'a>(app: &App, docker: &'a Docker) -> Cow<'a, Docker> {
     match &app.image_digest {
         Some(digest) => Cow::Owned(Docker {
@@ -203,7 +203,7 @@ fn network_info(network: &Network, ports: &[Port<'_>]) -> NetworkInfo {
     }
 }
 
-/// What the agent publishes: host port, container port, protocol.
+/// The ports that the agent publishes: host port, container port and protocol.
 fn published<'a>(ports: &'a [Port<'a>]) -> impl Iterator<Item = (u16, u16, &'a str)> {
     ports.iter().flat_map(|port| {
         let host = port.host;
@@ -225,7 +225,7 @@ fn image(app: &App, docker: &Docker) -> Image {
     }
 }
 
-/// `None` for one that comes with the task's resources, or is named in its environment.
+/// `None` for a volume that is passed in the task's resources or environment.
 fn volume(app: &App, volume: &Volume) -> Option<Wire> {
     Some(match volume {
         Volume::Persistent { .. } | Volume::External { .. } => return None,
@@ -258,7 +258,7 @@ fn volume(app: &App, volume: &Volume) -> Option<Wire> {
     })
 }
 
-/// A secret by where it is kept.
+/// A reference to a secret by its source.
 fn reference(app: &App, name: &str) -> Secret {
     Secret {
         r#type: Some(secret::Type::Reference.into()),
@@ -279,7 +279,7 @@ pub fn secrets(info: &mut ContainerInfo) -> impl Iterator<Item = &mut Secret> {
     login.chain(files)
 }
 
-/// About how many bytes it has on its way to the agent, with its secrets.
+/// The approximate size of a container's message to the agent in bytes, including its secrets.
 pub fn len(info: &ContainerInfo) -> usize {
     let login = info.mesos.iter().filter_map(|m| m.image.as_ref());
     let login = login.filter_map(|image| image.docker.as_ref()?.config.as_ref());

@@ -16,7 +16,7 @@ impl App {
             .filter(|(_, volume)| volume.kind != DiskKind::Root)
     }
 
-    /// What the other persistent volumes of an instance take of the agent's own disk.
+    /// The space that an instance's other persistent volumes take on the agent's root disk.
     pub(in crate::core) fn root_volume_size(&self) -> Fixed {
         let volumes = self.kept_volumes().map(|(_, volume)| volume);
         let volumes = volumes.filter(|volume| volume.kind == DiskKind::Root);
@@ -24,8 +24,8 @@ impl App {
     }
 }
 
-/// The PATH and MOUNT disks among `resources` that an app in `role` may make volumes of. A dynamic
-/// reservation is someone else's plan for a disk.
+/// The PATH and MOUNT disks among `resources` on which an app in `role` may create volumes. A
+/// dynamically reserved disk is intended for another use.
 pub(in crate::core) fn unused(app: &App, role: &Role, resources: &Resources) -> Resources {
     place::accepted(app, resources).filter(|_, lot| {
         let is_open = match lot.reservations() {

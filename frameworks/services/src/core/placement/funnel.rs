@@ -1,4 +1,4 @@
-//! What became of the offers that a waiting app was shown.
+//! Statistics on how a waiting app's offers were used or declined.
 
 use std::collections::BTreeMap;
 
@@ -8,13 +8,14 @@ use serde_json::{Value, json};
 use crate::core::id::iso;
 use crate::core::place::Reason;
 
-/// Agents remembered per waiting app: enough to tell why, bounded whatever the cluster's size.
+/// The number of agents remembered per waiting app: enough to explain the wait, and bounded for any
+/// cluster size.
 const AGENTS_MAX: usize = 10_000;
 
 /// Counts since the app began to wait.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Funnel {
-    /// Since when it waits; `None` when it does not.
+    /// Since when the app has been waiting, or `None` if it is not.
     pub since: Option<Timestamp>,
     processed: u64,
     unused: u64,
@@ -25,7 +26,7 @@ pub struct Funnel {
 }
 
 impl Funnel {
-    /// The app began to wait.
+    /// Records that the app began to wait.
     pub fn begin(&mut self, now: Timestamp) {
         if self.since.is_none() {
             *self = Self {
@@ -35,12 +36,12 @@ impl Funnel {
         }
     }
 
-    /// Nothing of the app waits any more.
+    /// Records that no instance of the app waits any more.
     pub fn end(&mut self) {
         self.since = None;
     }
 
-    /// An offer of `agent` was examined and used, or not for `reason`.
+    /// Records an offer of `agent` as used, or as declined for `reason`.
     pub fn on_offer(&mut self, now: Timestamp, agent: &AgentId, reason: Option<Reason>) {
         self.processed += 1;
         match reason {
@@ -56,7 +57,7 @@ impl Funnel {
         }
     }
 
-    /// An agent is gone.
+    /// Forgets an agent that was removed.
     pub fn forget(&mut self, agent: &AgentId) {
         self.last.remove(agent);
     }
@@ -93,7 +94,7 @@ impl Funnel {
     }
 }
 
-/// Each reason sees only the offers that all earlier ones let pass.
+/// Each reason counts only the offers that passed all earlier ones.
 fn steps(processed: u64, declined: &BTreeMap<Reason, u64>) -> Vec<Value> {
     let mut left = processed;
     Reason::ALL

@@ -1,4 +1,4 @@
-//! An instance as it leaves with an offer: a task, a task in an executor of the app's own, or the
+//! Builds the launch operation for an instance: a task, a task in the app's custom executor, or the
 //! tasks of a pod.
 
 use allotment_framework_sdk::api::{Command, Executor, Operation, Task};
@@ -16,7 +16,7 @@ use crate::core::ports::{self, Port};
 use crate::core::task_labels;
 use crate::core::waiting::policy;
 
-/// The custom executor that a task has to itself, by Marathon's name for it.
+/// The id of a task's own custom executor, named as in Marathon.
 pub(in crate::core) fn executor_of(app: &App, task: &TaskId) -> Option<ExecutorId> {
     if app.executor.is_empty() {
         return None;
@@ -25,7 +25,8 @@ pub(in crate::core) fn executor_of(app: &App, task: &TaskId) -> Option<ExecutorI
 }
 
 impl Room<'_> {
-    /// Launches an instance here, with its persistent `volumes`. Its names are in `domain`.
+    /// Launches an instance on this offer, with its persistent `volumes`. Its DNS names are in
+    /// `domain`.
     pub(in crate::core) fn launch(
         &mut self,
         instance: &Instance,
@@ -89,7 +90,7 @@ impl Room<'_> {
             extras.host_user = host_users.into_iter().next().flatten();
             hand_over(app, &mut task, id, self.take(app, &executors));
         }
-        // A plain launch would choose anew between what is reserved and what is not.
+        // A plain launch would choose again between reserved and unreserved resources.
         if (self.offer.resources.iter()).all(|(_, lot, _)| lot.is_plain() || lot.volume().is_some())
         {
             self.offer.launch(task.into());
@@ -98,7 +99,8 @@ impl Room<'_> {
         }
     }
 
-    /// Takes plain amounts out of what is left: reserved ones first, as far as the app accepts them.
+    /// Takes plain amounts from the remaining resources, reserved ones first if the app accepts
+    /// them.
     fn take(&mut self, app: &App, asked: &Resources) -> Resources {
         let mut pool = place::accepted(app, &self.left).into_owned();
         let taken = carve(&mut pool, asked).unwrap_or_else(|| asked.clone());
@@ -107,7 +109,7 @@ impl Room<'_> {
     }
 }
 
-/// Notes a task's limits and its check, if it has any.
+/// Records a task's limits and its check, if it has any.
 pub(in crate::core) fn add_extras(
     extras: &mut Extras,
     task: &TaskId,
@@ -134,7 +136,7 @@ fn hand_over(app: &App, task: &mut Task, id: ExecutorId, resources: Resources) {
         .cmd
         .clone()
         .unwrap_or_else(|| quoted(app.args.as_deref().unwrap_or_default()));
-    // One that was fetched is not executable yet.
+    // A fetched executor is not executable yet.
     let line = Command::Shell(format!(
         "[ -x {path} ] || chmod ug+rx {path}; exec {path} {arguments}"
     ));

@@ -1,7 +1,7 @@
-//! Which offers are used for which instances, and the tasks that result.
+//! Matches offers to instances, and builds the resulting tasks.
 //!
 //! - [`place`], [`spread`], [`funnel`], `offers`: which offers are used, and why others are not.
-//! - `roles`: which offers are for which app. `waiting`: the demand that the master hears.
+//! - `roles`: which offers an app may use. `waiting`: the demand that is reported to the master.
 //! - `launch`, [`ports`], [`container_info`]: a task with its ports, container and image.
 //! - `task_labels`: its names and published ports, for the master.
 //! - `disks`: PATH and MOUNT disks for new persistent volumes.

@@ -1,4 +1,4 @@
-//! Which instance goes to which offer.
+//! Assigns instances to offers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -19,16 +19,17 @@ use crate::core::pod::Part;
 use crate::core::record::LAUNCH_STORED_MAX;
 use crate::core::spread::Spread;
 
-/// The most launches of one turn, so that one turn stays short; more offers follow.
+/// The maximum number of launches per round, which keeps a round short. More offers follow.
 const LAUNCHES_MAX: usize = 2000;
-/// What the tasks of one turn may carry in all, in bytes: they are copied on their way out.
+/// The maximum total size of one round's tasks in bytes, because they are copied when they are
+/// sent.
 const TURN_LEN_MAX: usize = 32 * 1024 * 1024;
 
-/// What the latest offer of an agent told.
+/// The state of an agent according to its latest offer.
 #[derive(Debug)]
 pub(in crate::core) struct Known {
     pub(in crate::core) place: Place,
-    /// What we did not take.
+    /// The resources that this framework did not use.
     pub(in crate::core) left: Resources,
     is_leaving: bool,
     pub(in crate::core) at: Timestamp,
@@ -42,7 +43,7 @@ impl Core {
     pub(in crate::core) fn on_offers(&mut self, now: Timestamp, offers: &mut OfferSet) {
         let mut rooms: Vec<Room> = offers.iter_mut().map(Room::new).collect();
         for room in &rooms {
-            // Until the end of this turn `agents` has only those that are not at hand.
+            // Until the end of this round, `agents` has only the agents without a current offer.
             self.agents.remove(&room.offer.agent);
             // The demand was stated before the agent's lead time began.
             if room.offer.is_leaving() && room.earmark().is_some() {
@@ -79,7 +80,7 @@ impl Core {
             len += more;
             turns.push_back((app, ids));
         }
-        // What was placed may have made way for the rest (GROUP_BY over the next value).
+        // A placement may have made other instances eligible (GROUP_BY moves on to the next value).
         let constrained = |app: &AppId| {
             let state = self.apps.get(app);
             state.is_some_and(|state| !state.spec.constraints.is_empty())
@@ -128,8 +129,8 @@ impl Core {
         per_agent
     }
 
-    /// Puts one instance on the room that fits and holds fewest of its app; says how many bytes
-    /// its task has, or that nothing fits.
+    /// Places one instance on the fitting offer whose agent has the fewest instances of its app.
+    /// Returns the task's size in bytes, or `None` if nothing fits.
     fn place_one(
         &mut self,
         now: Timestamp,
@@ -140,7 +141,7 @@ impl Core {
     ) -> Option<usize> {
         let spec = self.current(app)?;
         let (mut chosen, mut verdicts, mut waits_for_others) = (None, Vec::new(), false);
-        // Where rooms are judged each by itself, most need not be judged at all.
+        // If offers can be evaluated independently, most need not be evaluated at all.
         if spec.constraints.is_empty() && !spec.is_resident() {
             let (role, peers) = (self.role_of(&spec), Peers::default());
             chosen = best(&spec, rooms, per_agent, |_, room| {
@@ -157,7 +158,7 @@ impl Core {
             });
         }
         let Some(room) = chosen.and_then(|i| rooms.get_mut(i)) else {
-            // A room that fits was passed over because its ACCEPT is full, or to spread the app.
+            // A fitting offer was skipped because its ACCEPT is full, or to spread the app.
             if verdicts.contains(&Ok(())) {
                 self.scheduler.wake();
             }
@@ -203,7 +204,7 @@ impl Core {
         }
     }
 
-    /// What stands against one more instance in one room, whatever the others are.
+    /// Checks one more instance against one offer, regardless of the other offers.
     fn fits(&self, spec: &App, role: &Role, room: &Room, peers: &Peers<'_>) -> Result<(), Reason> {
         if room.offer.role != *role || (room.earmark().is_some() && !room.is_for(spec)) {
             return Err(Reason::UnfulfilledRole);
@@ -218,8 +219,8 @@ impl Core {
         Ok(())
     }
 
-    /// What stands against one more instance in each room; and whether all that does is a place
-    /// that is not at hand but would spread the app more evenly.
+    /// Checks one more instance against each offer. Also returns whether the only obstacle is an
+    /// agent without a current offer that would spread the app more evenly.
     fn judge(
         &self,
         now: Timestamp,
@@ -236,7 +237,7 @@ impl Core {
         if rivals.is_empty() || !spec.constraints.iter().any(|c| c.is_spread()) {
             return (verdicts, false);
         }
-        // With an earmark the master has compared all agents already.
+        // With an earmark, the master has already compared all agents.
         let is_planned = rooms.iter().any(|room| room.is_for(spec));
         let early = !is_planned && self.revivals.horizon(now).is_none();
         if !is_planned {
@@ -252,7 +253,7 @@ impl Core {
         (verdicts, nowhere)
     }
 
-    /// Agents that are not at hand and could take one more instance, as far as can be told.
+    /// The agents without a current offer that could take one more instance, as far as is known.
     fn rivals_elsewhere(
         &self,
         now: Timestamp,
@@ -340,8 +341,8 @@ impl Core {
     }
 }
 
-/// The first of the rooms that fit and hold fewest of the app. Agents with GPUs are left to those who
-/// need them, as long as there are others.
+/// The first fitting offer among those whose agents have the fewest instances of the app. Agents
+/// with GPUs are kept for apps that need them, as long as there are others.
 fn best(
     spec: &App,
     rooms: &[Room],
@@ -376,8 +377,8 @@ fn best(
     best.map(|(_, i)| i)
 }
 
-/// Where the first instance chooses a value for all, the one with most room is chosen: on another the
-/// rest might wait for ever.
+/// If the first instance chooses a value for all, picks the value with the most capacity. On
+/// another, the remaining instances might wait forever.
 fn choose_for_all(
     spec: &App,
     peers: &Peers<'_>,
@@ -406,7 +407,7 @@ fn choose_for_all(
     }
 }
 
-/// Only what this app's constraints look at, and region and zone; the rest need not be kept.
+/// Keeps only the fields that this app's constraints use, plus region and zone.
 fn constrained_place(spec: &App, place: &Place) -> Place {
     place
         .only(spec.constraints.iter().map(|c| c.field.as_str()))

@@ -18,12 +18,12 @@ use crate::core::ports::Port;
 use crate::core::secret::Variable;
 use crate::core::{container_info, ports, secret};
 
-/// Why an offer was not used, in the order in which it is examined; Marathon's names.
+/// Why an offer was not used, in the order of evaluation and with Marathon's names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
     /// The app takes only resources reserved for its role.
     UnfulfilledRole,
-    /// A constraint stands against it.
+    /// A constraint rejects the agent.
     UnfulfilledConstraint,
     /// Too few cores.
     InsufficientCpus,
@@ -35,7 +35,7 @@ pub enum Reason {
     InsufficientGpus,
     /// Too few ports, or not the required ones.
     InsufficientPorts,
-    /// The agent is about to be away.
+    /// The agent has an upcoming maintenance window.
     AgentMaintenance,
 }
 
@@ -67,16 +67,16 @@ impl Reason {
     }
 }
 
-/// An offer and what is left of it.
+/// An offer and its remaining resources.
 #[derive(Debug)]
 pub struct Room<'a> {
     /// The offer.
     pub offer: &'a mut OpenOffer,
-    /// What constraints see of its agent.
+    /// The agent's fields, as constraints see them.
     pub place: Place,
-    /// Resources that no task of this turn took, volumes and dedicated disks aside.
+    /// The resources that no task of this round took, excluding volumes and dedicated disks.
     pub left: Resources,
-    /// Persistent volumes that no task of this turn took.
+    /// The persistent volumes that no task of this round took.
     pub volumes: Resources,
 }
 
@@ -91,7 +91,7 @@ impl<'a> Room<'a> {
         self.earmark() == Some(app.id.as_str())
     }
 
-    /// The whole offer.
+    /// Starts with the whole offer unused.
     pub fn new(offer: &'a mut OpenOffer) -> Self {
         Self {
             place: Place::of(offer),
@@ -102,12 +102,13 @@ impl<'a> Room<'a> {
     }
 }
 
-/// What an app takes of these resources by its `acceptedResourceRoles`.
+/// The part of these resources that an app's `acceptedResourceRoles` allow.
 pub fn accepted<'a>(app: &App, all: &'a Resources) -> Cow<'a, Resources> {
     let Some(roles) = &app.accepted_resource_roles else {
         return Cow::Borrowed(all);
     };
-    // Beside `*` there is only the app's own role, and nothing of another one is offered to it.
+    // The only role other than `*` is the app's own, because resources of other roles are not
+    // offered to it.
     Cow::Owned(all.filter(|_, lot| {
         roles
             .iter()
@@ -115,7 +116,7 @@ pub fn accepted<'a>(app: &App, all: &'a Resources) -> Cow<'a, Resources> {
     }))
 }
 
-/// Whether one more instance of `app` fits into `left` of an agent at `place`.
+/// Whether one more instance of `app` fits into the resources `left` of an agent with these fields.
 ///
 /// # Errors
 /// The first [`Reason`] against it.
@@ -148,7 +149,7 @@ pub fn fits(app: &App, left: &Resources, place: &Place, peers: &Peers<'_>) -> Re
     }
 }
 
-/// Whether no constraint stands against one more instance at `place`.
+/// Whether all constraints allow one more instance on this agent.
 pub fn suits(app: &App, place: &Place, peers: &Peers<'_>) -> bool {
     let mut constraints = app.constraints.iter();
     constraints.all(|c| c.judge(place, peers).is_ok())
@@ -157,7 +158,8 @@ pub fn suits(app: &App, place: &Place, peers: &Peers<'_>) -> bool {
         && (place.get(EPHEMERAL).is_none() || !avoids_ephemeral(app))
 }
 
-/// Leaves it to the agent where the host user depends on the framework's settings.
+/// Whether a single-user agent accepts the app's user. If the host user depends on the framework's
+/// settings, the agent decides.
 pub(in crate::core) fn accepts_user(app: &App, place: &Place) -> bool {
     place.get(single_user::ATTRIBUTE).is_none_or(|only| {
         let mut users = app.host_user.iter().chain(&app.user).peekable();
@@ -180,7 +182,7 @@ pub fn is_cut_off(app: &App, place: &Place) -> bool {
         && app.constraints.iter().all(|c| c.field != RELAY)
 }
 
-/// Of what an agent has, the numbers that a socket can be bound to: agents may declare any.
+/// The ports in `left` that a socket can bind. Agents may declare any numbers.
 pub fn usable_ports(left: &Ranges) -> Ranges {
     let impossible = left.difference(&Ranges::new([(1, u64::from(u16::MAX))]));
     left.difference(&impossible)
@@ -191,7 +193,7 @@ fn ports_fit(app: &App, left: &Ranges) -> bool {
     left.contains(&ports::required(app)) && left.count() >= ports::count(app)
 }
 
-/// How many instances of `app` fit into `left` at once, constraints aside.
+/// How many instances of `app` fit into `left` at once, ignoring constraints.
 pub fn capacity(app: &App, left: &Resources) -> u64 {
     let (scalars, left) = (app.scalars(), accepted(app, left));
     let fit = scalars.scalars().filter_map(|(name, asked)| {
@@ -199,7 +201,7 @@ pub fn capacity(app: &App, left: &Resources) -> u64 {
         held.checked_div(asked.thousandths())
     });
     let n_ports = usable_ports(&left.ports()).count();
-    // A required port is there once.
+    // A required port allows only one instance.
     let required = (!ports::required(app).is_empty()).then_some(1);
     let all = fit
         .chain(n_ports.checked_div(ports::count(app)))
@@ -207,8 +209,8 @@ pub fn capacity(app: &App, left: &Resources) -> u64 {
     all.min().unwrap_or(u64::MAX)
 }
 
-/// Chooses host ports in the order of the definitions. The start is drawn, so that a port that
-/// was just given back is not taken again at once.
+/// Chooses host ports in the order of the definitions. The starting point is random, so that a port
+/// that was just released is not reused immediately.
 pub fn choose_ports(app: &App, left: &Ranges, random: &mut Random) -> Vec<u16> {
     let free = usable_ports(left).difference(&ports::required(app));
     let start = usize::try_from(random.below(free.count())).unwrap_or(0);
@@ -221,7 +223,7 @@ pub fn choose_ports(app: &App, left: &Ranges, random: &mut Random) -> Vec<u16> {
         .collect()
 }
 
-/// What a task with these ports uses.
+/// The resources of a task with these ports.
 pub fn resources(app: &App, ports: &[u16]) -> Resources {
     let ranges = ports
         .iter()
@@ -276,15 +278,15 @@ pub fn secrets_len(task: &api::Task) -> usize {
     secrets.count() * secret::LEN_MAX + in_container
 }
 
-/// A health check as the agent understands it; `None` when the instance lacks its port.
+/// A health check in the agent's format. `None` if the instance does not have its port.
 pub(in crate::core) fn agents_check(
     check: &HealthCheck,
     ports: &[Port<'_>],
 ) -> Option<api::HealthCheck> {
-    // It asks from where the instance itself is.
+    // The agent probes from inside the instance's network.
     let inside = ports.get(check.port_index.unwrap_or(0));
     let port = check.port.or_else(|| inside.map(|port| port.inside));
-    // A double holds every number of seconds that an app may name.
+    // A double can represent every number of seconds that an app may specify.
     let seconds = |seconds: u64| u32::try_from(seconds).map(f64::from).ok();
     let mut wire = api::HealthCheck {
         delay_seconds: seconds(check.delay_seconds),
@@ -356,7 +358,7 @@ fn task_name(app: &App) -> String {
 /// Labels longer than this are left out of the environment, as in Marathon.
 const LABEL_LEN_MAX: usize = 512;
 
-/// The environment of a task; the app's own variables win over generated ones.
+/// The environment of a task. The app's own variables override generated ones.
 pub fn env(app: &App, id: &TaskId, host: &str, ports: &[Port<'_>]) -> BTreeMap<String, String> {
     let mut env = BTreeMap::new();
     let mut set = |key: String, value: String| {
@@ -375,7 +377,7 @@ pub fn env(app: &App, id: &TaskId, host: &str, ports: &[Port<'_>]) -> BTreeMap<S
         ("DISK", app.disk),
         ("GPUS", Fixed::units(app.gpus.into())),
     ] {
-        // Scala's text of a double: always with a decimal point.
+        // Formatted like a Scala double, always with a decimal point.
         set(
             format!("MARATHON_APP_RESOURCE_{name}"),
             format!("{:?}", amount.as_f64()),
@@ -403,8 +405,8 @@ pub fn env(app: &App, id: &TaskId, host: &str, ports: &[Port<'_>]) -> BTreeMap<S
     env
 }
 
-/// A name that a shell can read: upper case, runs of anything else than letters, digits and `_` as
-/// one `_`.
+/// Converts a key to a shell variable name: upper case, with each run of characters other than
+/// letters, digits and `_` replaced by one `_`.
 pub(in crate::core) fn variable(key: &str) -> String {
     let mut name = String::with_capacity(key.len());
     let mut in_run = false;

@@ -1,5 +1,5 @@
-//! The ports of an instance, on the host's network and on one of its own: what an offer must hold
-//! for them, where each can be reached, and what the instance and others are told.
+//! The ports of an instance, on the host's network or its own: what an offer must contain, where
+//! each port is reachable, and the resulting variables and discovery info.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,11 +14,11 @@ use crate::core::place::variable;
 /// One port of a launched instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Port<'a> {
-    /// Where the agent has it; `None` for one that is not published.
+    /// The host port, or `None` if the port is not published.
     pub host: Option<u16>,
-    /// Where the instance listens; on the host's network that is the same.
+    /// The port on which the instance listens. On the host's network this is the host port.
     pub inside: u16,
-    /// What the definition names: a service port or a container port; 0 for none.
+    /// The port in the definition: a service port or a container port, or 0 for none.
     asked: u16,
     pub(in crate::core) name: Option<&'a str>,
     /// `tcp`, `udp` or `udp,tcp`.
@@ -26,23 +26,24 @@ pub struct Port<'a> {
     labels: &'a BTreeMap<String, String>,
 }
 
-/// Container ports of mappings that name none and are not published begin here.
+/// The first container port for unpublished mappings that specify none.
 const UNNAMED_FIRST: u16 = 10_000;
 
-/// The host ports that an instance asks for, in the order of its definition; 0 for any.
+/// The host ports that an instance requests, in the order of its definition, with 0 for any.
 pub fn wanted(app: &App) -> impl Iterator<Item = u16> {
     let definitions = app.port_definitions.iter();
     let definitions = definitions.map(|d| if app.require_ports { d.port } else { 0 });
     definitions.chain(app.port_mappings().iter().filter_map(|m| m.host_port))
 }
 
-/// The host ports that must be those and no others.
+/// The host ports that must have specific numbers.
 pub fn required(app: &App) -> Ranges {
     let fixed = wanted(app).filter(|port| *port != 0);
     Ranges::new(fixed.map(|port| (u64::from(port), u64::from(port))))
 }
 
-/// How many host ports an instance takes; one that serves TCP and UDP by two mappings counts once.
+/// How many host ports an instance takes. A port that serves TCP and UDP through two mappings
+/// counts once.
 pub fn count(app: &App) -> u64 {
     let any = wanted(app).filter(|port| *port == 0).count();
     required(app).count() + u64::try_from(any).unwrap_or(u64::MAX)
@@ -87,12 +88,12 @@ pub fn of<'a>(app: &'a App, given: &[u16]) -> Vec<Port<'a>> {
 }
 
 impl<'a> Port<'a> {
-    /// Where it is reached: at the agent if it is published there, else at the instance's address.
+    /// The port that clients use: the host port if it is published, otherwise the container port.
     pub fn reached(&self) -> u16 {
         self.host.unwrap_or(self.inside)
     }
 
-    /// `tcp` and `udp`, one by one.
+    /// The port's protocols, `tcp` and `udp`, one at a time.
     pub fn protocols(&self) -> impl Iterator<Item = &'a str> {
         self.protocol.split(',').map(str::trim)
     }
@@ -106,8 +107,8 @@ pub fn listening(app: &App, given: &[u16], target: u16) -> u16 {
         .map_or(target, |(_, host)| *host)
 }
 
-/// The host ports at which a probe can tell that an instance listens: those of its published TCP
-/// ports, or else of all that it declares. The default port of an app is not declared.
+/// The host ports at which a probe can detect that an instance listens: those of its published TCP
+/// ports, or else of all that it declares. An app's default port does not count as declared.
 pub fn awaited(app: &App, given: &[u16]) -> Vec<u16> {
     let docker = app.container.iter().filter_map(|c| c.docker.as_ref());
     let mut options = RunOptions::default();
@@ -118,7 +119,7 @@ pub fn awaited(app: &App, given: &[u16]) -> Vec<u16> {
         // `parse` has reported the errors.
         let _ = options.read(&parameter.key, &parameter.value);
     }
-    // A port on one address of its agent may be out of this process's reach.
+    // A port on only one address of its agent may be unreachable from this process.
     let is_restricted = |port: &Port<'_>| {
         options
             .publish
@@ -147,7 +148,7 @@ pub fn awaited(app: &App, given: &[u16]) -> Vec<u16> {
     ports.iter().filter_map(|port| port.host).collect()
 }
 
-/// Variables about ports, as Marathon makes them.
+/// The port variables, as Marathon sets them.
 pub fn env(ports: &[Port<'_>]) -> BTreeMap<String, String> {
     let mut env = BTreeMap::new();
     let mut set = |key: String, port: u16| env.insert(key, port.to_string());
@@ -157,12 +158,12 @@ pub fn env(ports: &[Port<'_>]) -> BTreeMap<String, String> {
         let number = if port.asked == 0 { reached } else { port.asked };
         set(format!("PORT_{number}"), reached);
         if let Some(name) = port.name {
-            // Marathon keeps a dash, which no shell can read; so there is the other name too.
+            // Marathon keeps dashes, which shells cannot read, so the sanitized name is set too.
             set(format!("PORT_{}", name.to_ascii_uppercase()), reached);
             set(format!("PORT_{}", variable(name)), reached);
         }
     }
-    // Container ports that the definition names are known to the program anyway.
+    // The program already knows the container ports that the definition specifies.
     let chosen = ports.iter().filter(|p| p.host.is_some() || p.asked == 0);
     let chosen: Vec<u16> = chosen.map(Port::reached).collect();
     if let Some(first) = chosen.first() {
@@ -173,7 +174,7 @@ pub fn env(ports: &[Port<'_>]) -> BTreeMap<String, String> {
     env
 }
 
-/// What service discovery is told; `name` is the task's.
+/// The task's discovery info. `name` is the task's name.
 pub fn discovery(app: &App, name: String, ports: &[Port<'_>]) -> Option<mesos::DiscoveryInfo> {
     if ports.is_empty() {
         return None;
@@ -223,7 +224,7 @@ pub fn labels_of(labels: &BTreeMap<String, String>) -> mesos::Labels {
     }
 }
 
-/// Where a health check asks.
+/// The target of a health probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Asked {
     /// This port of the agent.
@@ -232,7 +233,8 @@ pub enum Asked {
     Instance(u16),
 }
 
-/// Where a check asks that this framework makes; `None` when the instance lacks its port.
+/// The target of a check that this framework performs. `None` if the instance does not have its
+/// port.
 pub fn asked(app: &App, check: &HealthCheck, given: &[u16]) -> Option<Asked> {
     if let Some(port) = check.port {
         return Some(if app.has_own_address() {
@@ -246,7 +248,7 @@ pub fn asked(app: &App, check: &HealthCheck, given: &[u16]) -> Option<Asked> {
     Some(port.host.map_or(Asked::Instance(port.inside), Asked::Agent))
 }
 
-/// Where the port of this name is reached.
+/// The probe target for the port with this name.
 pub fn named(app: &App, name: &str, given: &[u16]) -> Option<Asked> {
     let ports = of(app, given);
     let port = ports.iter().find(|port| port.name == Some(name))?;

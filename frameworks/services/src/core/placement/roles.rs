@@ -1,7 +1,7 @@
-//! Roles and regions: which offers are for an app at all.
+//! Roles and regions: which offers an app may use at all.
 //!
-//! As in Marathon an app runs in the framework's role or in that of its top-level group, which may
-//! enforce it. The framework takes on such roles as they are needed.
+//! As in Marathon, an app runs in the framework's role or in that of its top-level group, which may
+//! enforce it. The framework subscribes to such roles as they are needed.
 
 use allotment_types::Role;
 
@@ -12,7 +12,7 @@ use crate::core::constraint::Place;
 use crate::core::id::AppId;
 
 impl Core {
-    /// Subscribes to a role, or tries it again if the master has refused it.
+    /// Subscribes to a role, or retries if the master has rejected it.
     pub(in crate::core) fn take_on_role(&mut self, role: Role) {
         self.scheduler.add_role(&role);
         self.roles.insert(role);
@@ -24,7 +24,7 @@ impl Core {
             .unwrap_or_else(|| self.settings.role.clone())
     }
 
-    /// The same unless it is the framework's.
+    /// The app's role, unless it is the framework's.
     pub(in crate::core) fn own_role(&self, app: &App) -> Option<Role> {
         Role::parse(app.role.as_ref()?)
             .ok()
@@ -37,8 +37,8 @@ impl Core {
         group.is_some_and(|group| group.enforce_role)
     }
 
-    /// Gives an app the role that is enforced, or refuses the one that it names. What was there
-    /// before the role was enforced may stay as it is.
+    /// Gives an app the enforced role, or rejects the role that it names. An app that existed
+    /// before the role was enforced may keep its role.
     pub(in crate::core) fn settle_role(
         &self,
         app: &mut App,
@@ -84,7 +84,8 @@ impl Core {
         }
     }
 
-    /// Whether a place lies in another region than the master, and the app does not ask for regions.
+    /// Whether an agent is in another region than the master, and the app has no constraint on
+    /// regions.
     pub(in crate::core) fn is_abroad(&self, app: &App, place: &Place) -> bool {
         let differs = self
             .region

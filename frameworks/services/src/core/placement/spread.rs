@@ -1,11 +1,11 @@
-//! GROUP_BY: instances spread evenly over the values of a field.
+//! GROUP_BY: spreads instances evenly over the values of a field.
 //!
-//! Only values count that could take one more instance. A rack that is full, drained, gone or
-//! excluded by another constraint would else hold up the app for ever, because it stays the
+//! Only values that could take one more instance count. Otherwise a rack that is full, drained,
+//! gone or excluded by another constraint would block the app forever, because it stays the
 //! emptiest.
 //!
-//! What offers do not tell is learned by waiting: whoever could take an instance offers it soon
-//! after REVIVE, which takes away all filters ([`Revivals`]).
+//! Agents without a current offer are discovered by waiting: an agent that could take an instance
+//! is offered soon after REVIVE, which clears all filters ([`Revivals`]).
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -18,26 +18,29 @@ use crate::core::constraint::{Constraint, ConstraintViolation, Operator, Place};
 use crate::core::id::InstanceId;
 use crate::core::instance::Instance;
 
-/// How long an agent may take to offer what it has free. The master offers at once; other
-/// frameworks hold an offer for moments, and one that holds it longer is as good as a full agent.
+/// How long to wait for an agent's free resources to be offered.
+///
+/// The master offers immediately, and other frameworks hold an offer only briefly. An agent whose
+/// offer is held for longer is treated as full.
 pub const PATIENCE: Duration = Duration::from_secs(3);
 
-/// How full the emptiest value of each GROUP_BY field is.
+/// The instance count of the emptiest value of each GROUP_BY field.
 #[derive(Debug, Clone, Default)]
 pub struct Spread(BTreeMap<String, Level>);
 
 #[derive(Debug, Clone)]
 struct Level {
-    /// The fewest instances on a value that could take one more, and that value.
+    /// The lowest instance count among the values that could take one more, and that value.
     least: (u32, Option<String>),
-    /// As many values as the constraint asks for are in use, so that no other may join them.
+    /// The requested number of values, if that many are already in use and no other may be added.
     closed: Option<u32>,
 }
 
 impl Spread {
-    /// The levels for an app that has instances at `placed` and could have one more at any of
-    /// `rivals`. Earlier constraints count more: a later one only chooses among the places that
-    /// they leave. `more_may_come`: there may be values that nothing is known of yet.
+    /// The levels for an app that has instances at `placed` and could add one at any of `rivals`.
+    ///
+    /// Earlier constraints take precedence: a later one only chooses among the agents that they
+    /// leave. `more_may_come` means that there may be values that are not known yet.
     pub fn new<'a>(
         constraints: &[Constraint],
         placed: &[&Place],
@@ -71,10 +74,10 @@ impl Spread {
         Self(levels)
     }
 
-    /// Judges one more instance on `value` of `field`, which has `here`.
+    /// Evaluates one more instance on `value` of `field`, which already has `here` instances.
     ///
     /// # Errors
-    /// What stands against it, in words.
+    /// The reason why the value is rejected.
     pub fn judge<'a>(
         &'a self,
         field: &'a str,
@@ -125,8 +128,8 @@ pub fn groups<'a>(placed: &[&'a Place], field: &str) -> BTreeMap<&'a str, u32> {
     groups
 }
 
-/// The first `count` instances of an app to give up, so that what stays is spread evenly: waiting
-/// and unreachable ones first, then those on the fullest values, then in the order of `kill_key`.
+/// The first `count` instances of an app to stop, so that the rest is spread evenly: waiting and
+/// unreachable ones first, then those on the fullest values, then in the order of `kill_key`.
 pub fn surplus(spec: &App, mut instances: Vec<&Instance>, count: usize) -> Vec<InstanceId> {
     if count == 0 {
         return Vec::new();
@@ -138,8 +141,8 @@ pub fn surplus(spec: &App, mut instances: Vec<&Instance>, count: usize) -> Vec<I
         .filter(|c| c.operator == Operator::GroupBy)
         .map(|c| c.field.as_str())
         .collect();
-    // The longest kept comes first, and is the first of its value. Whoever has more before it on
-    // its value goes earlier: that takes from the fullest values until they are level.
+    // Rank each instance within its value, starting with the one to keep longest. Higher ranks are
+    // stopped first, which takes from the fullest values until all are level.
     let mut before: BTreeMap<(&str, &str), u32> = BTreeMap::new();
     let mut keyed = Vec::with_capacity(instances.len());
     for (kept, instance) in instances.into_iter().enumerate() {
@@ -160,16 +163,16 @@ pub fn surplus(spec: &App, mut instances: Vec<&Instance>, count: usize) -> Vec<I
         .collect()
 }
 
-/// When agents were last asked for everything they have.
+/// The times of the latest REVIVE calls.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Revivals {
-    /// The one before the latest, when it is the same wait.
+    /// The revival before the latest, if it belongs to the same wait.
     previous: Option<Timestamp>,
     latest: Timestamp,
 }
 
 impl Revivals {
-    /// REVIVE is said; `anew` after a time in which no offers were wanted.
+    /// Records a REVIVE. `anew` means that offers were suppressed before it.
     pub fn on_revive(&mut self, now: Timestamp, anew: bool) {
         if anew {
             *self = Self {
@@ -184,8 +187,8 @@ impl Revivals {
         }
     }
 
-    /// Since when an agent that could take an instance must have offered something; `None` while
-    /// it is too early to tell.
+    /// The time since which any agent that could take an instance must have been offered. `None`
+    /// while it is too early to tell.
     pub fn horizon(&self, now: Timestamp) -> Option<Timestamp> {
         if now >= self.latest + PATIENCE {
             Some(self.latest)
@@ -194,12 +197,12 @@ impl Revivals {
         }
     }
 
-    /// Whether what was offered at `at` still tells what an agent has.
+    /// Whether an offer from time `at` still reflects the agent's free resources.
     pub fn is_fresh(&self, now: Timestamp, at: Timestamp) -> bool {
         at >= self.horizon(now).unwrap_or(self.latest)
     }
 
-    /// When to ask again.
+    /// When to revive again.
     pub fn next(&self, now: Timestamp) -> Timestamp {
         let due = self.latest + PATIENCE;
         if due > now { due } else { now + PATIENCE }
@@ -222,7 +225,7 @@ mod tests {
         Constraint::new(&parts).unwrap()
     }
 
-    /// The rivals that are taken, by host.
+    /// The hosts of the candidates that are accepted.
     fn taken<'a>(
         constraints: &[Constraint],
         placed: &[&str],
@@ -252,7 +255,7 @@ mod tests {
         let placed = ["a rack:1", "a rack:1", "b rack:2"];
         let all = ["a rack:1", "b rack:2", "c rack:3"];
         assert_eq!(taken(&racks, &placed, &all, false), ["c"]);
-        // Rack 3 is full: it is no rival, and rack 2 is next.
+        // Rack 3 is full and therefore no candidate, so rack 2 is next.
         assert_eq!(taken(&racks, &placed, &all[..2], false), ["b"]);
         assert_eq!(taken(&racks, &placed, &all[..1], false), ["a"]);
     }

@@ -15,8 +15,8 @@ use crate::core::{names, ports};
 pub(in crate::core) const RESERVED: [&str; 6] =
     [SERVICE, ALIASES, PUBLISH, SEARCH, CLOSED, READINESS];
 
-/// Sets these labels on one task of an instance; in a pod, that of the container `at`. `domain` is
-/// the framework's.
+/// Sets these labels on one task of an instance. In a pod, `at` is the container's index. `domain`
+/// is the framework's.
 pub(in crate::core) fn write(
     app: &App,
     launched: &Task,

@@ -19,12 +19,13 @@ use crate::core::id::AppId;
 use crate::core::instance::{Goal, Instance};
 use crate::core::{AppState, Core, disks, place, ports, spread};
 
-/// The most instances of one app with persistent volumes that are stated; each takes an entry.
+/// The maximum number of instances with persistent volumes in one app's demand. Each takes an
+/// entry.
 const RESIDENTS_MAX: usize = 16;
-/// The most replaced tasks that one entry names.
+/// The maximum number of replaced tasks that one entry names.
 const REPLACED_MAX: usize = 256;
 
-/// The demand of one app, kept until the app or the agents change.
+/// The demand of one app, cached until the app or the agents change.
 #[derive(Debug)]
 pub(in crate::core) struct AppDemand {
     is_too_large: bool,
@@ -43,7 +44,7 @@ impl Core {
         self.apps.values().filter(waits)
     }
 
-    /// The master's advice for a waiting app, if it has the decision of pools.
+    /// The master's advice for a waiting app, if its plan includes agents of pools.
     pub(in crate::core) fn pool_advice(&self, app: &App) -> Option<&str> {
         let reason = self.wait_reason(app.id.as_str())?;
         let mut agents = self.scheduler.plan().agents.keys();
@@ -179,7 +180,8 @@ impl Core {
             .iter()
             .map(|c| (*c, spread::groups(&places, &c.field)))
             .collect();
-        // One peer decides CLUSTER; `counts` decides the rest without a pass over all for each agent.
+        // One peer decides CLUSTER. `counts` decides the other constraints without a pass over all
+        // peers for each agent.
         let first_peer = Peers {
             places: places.iter().copied().take(1).collect(),
             ..Peers::default()

@@ -1,7 +1,7 @@
 //! The instances as a workload of the SDK's scheduler.
 //!
-//! What runs on an agent that is being vacated is replaced elsewhere first (`converge`). The
-//! master's request stays open until the last task is gone, so the operator reads "accepted" only
+//! Instances on an agent that is being vacated are replaced elsewhere first (`converge`). The
+//! master's request stays open until the last task is gone, so the operator sees "accepted" only
 //! when it is true.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -100,7 +100,7 @@ impl Core {
         window.is_some_and(|window| window.start <= self.now + CLOCK_SKEW)
     }
 
-    /// Tells the master what waits now, and which agents are vacated.
+    /// Reports the current demand and the vacated agents to the master.
     pub(in crate::core) fn report_to_master(&mut self, now: Timestamp) {
         self.scheduler.all_demand_changed();
         if self.link == Link::Up && self.clears_out(now) {

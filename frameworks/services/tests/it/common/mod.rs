@@ -1,7 +1,7 @@
-//! A small language for scenarios: an imaginary cluster around the pure core.
+//! Helpers for scenarios: a simulated cluster around the pure core.
 //!
-//! Every step is checked: records reach the store before effects happen, a launch fits its
-//! offer and is durable before it is said, task ids are never used twice.
+//! Every step is checked: records reach the store before effects happen, a launch fits its offer
+//! and is persisted before it is sent, and task ids are never reused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,9 +28,9 @@ pub(crate) struct Agent {
     pub(crate) attributes: Vec<String>,
     /// `region/zone`.
     pub(crate) domain: Option<&'static str>,
-    /// Nothing of it is offered.
+    /// None of the agent's resources is offered.
     pub(crate) drained: bool,
-    /// When it is planned to be away.
+    /// The agent's maintenance window.
     pub(crate) away: Option<Unavailability>,
 }
 
@@ -48,27 +48,27 @@ pub(crate) struct World {
     pub(crate) agents: BTreeMap<AgentId, Agent>,
     pub(crate) tasks: BTreeMap<TaskId, Live>,
     pub(crate) wants_offers: bool,
-    /// The instances that are said to wait.
+    /// The instances that the framework reported as waiting.
     pub(crate) pending: Vec<Pending>,
     pub(crate) revives: usize,
     pub(crate) probes: Vec<Probe>,
-    /// What listeners heard.
+    /// The published events.
     pub(crate) told: Vec<Told>,
-    /// Tags that registries are to be asked about.
+    /// The pending requests to resolve tags.
     pub(crate) tags: Vec<(AppId, Version, String)>,
     pub(crate) reconciled: Vec<TaskId>,
-    /// The readiness that the master heard, in order.
+    /// The readiness reports that the master received, in order.
     pub(crate) readiness: Vec<(TaskId, bool)>,
     pub(crate) settings: Settings,
-    /// The master refuses reservations and volumes.
+    /// The master rejects reservations and volumes.
     pub(crate) refuses_operations: bool,
-    /// Requests to leave an agent that were accepted.
+    /// The accepted requests to vacate an agent.
     pub(crate) left: Vec<OfferId>,
-    /// The most bytes of environment in one ACCEPT.
+    /// The largest environment size in one ACCEPT, in bytes.
     pub(crate) largest_accept: usize,
     offers: BTreeMap<String, (AgentId, Resources)>,
     n_offers: u64,
-    /// What went along with the latest launch that had any.
+    /// The extras of the latest launch that had any.
     pub(crate) extras: Extras,
     /// The roles that the framework has.
     pub(crate) roles: Vec<Role>,
@@ -288,7 +288,7 @@ impl World {
         }
     }
 
-    /// What the master does to the resources of an agent.
+    /// Applies operations to an agent's resources, as the master does.
     fn on_operations(&mut self, agent: &AgentId, offers: &[OfferId], operations: Vec<Operation>) {
         for offer in offers {
             let (on, _) = self.offers.remove(offer.as_str()).expect("an offer");
@@ -313,7 +313,7 @@ impl World {
         }
     }
 
-    /// A REST request; its answer.
+    /// Sends a REST request and returns its response.
     pub(crate) fn ask(&mut self, method: &str, target: &str, body: &str) -> Answer {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         match request::read(method, path, query, body.as_bytes()) {
@@ -356,7 +356,7 @@ impl World {
             .collect()
     }
 
-    /// Offers what is free on every agent, as one event.
+    /// Offers the free resources of every agent, as one event.
     pub(crate) fn offer(&mut self) {
         let names: Vec<AgentId> = self.agents.keys().cloned().collect();
         self.offer_of(&names);
@@ -404,7 +404,7 @@ impl World {
         );
     }
 
-    /// An operator plans that an agent is away, `after` some time and for an hour.
+    /// Schedules a one-hour maintenance window for an agent, starting `after` this time.
     pub(crate) fn plan_absence(&mut self, name: &str, after: Duration) {
         let id: AgentId = name.parse().unwrap();
         let window = Unavailability {
@@ -446,14 +446,14 @@ impl World {
             .collect()
     }
 
-    /// The agent stays after all.
+    /// Cancels an agent's maintenance window.
     pub(crate) fn call_absence_off(&mut self, name: &str) {
         self.agents.get_mut(&name.parse().unwrap()).unwrap().away = None;
         let request = format!("leave-{name}").parse().unwrap();
         self.event(Event::InverseRescinded(request));
     }
 
-    /// Seconds pass, and whatever is to happen in them does.
+    /// Runs the cluster for this many seconds.
     pub(crate) fn live(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.pass(Duration::from_secs(1));
@@ -461,7 +461,7 @@ impl World {
         }
     }
 
-    /// How many tasks each agent has, those that are being killed aside.
+    /// The number of tasks on each agent, excluding those being killed.
     pub(crate) fn tasks_per_agent(&self) -> BTreeMap<&str, usize> {
         let mut per_agent: BTreeMap<&str, usize> =
             self.agents.keys().map(|id| (id.as_str(), 0)).collect();
@@ -486,7 +486,7 @@ impl World {
         self.say(task, state, message, reason, None);
     }
 
-    /// The agent that checks a running task found this.
+    /// Reports the result of an agent's health check for a running task.
     pub(crate) fn found(&mut self, task: &TaskId, healthy: bool, message: &str) {
         let reason = Some(Reason::TaskHealthCheckStatusUpdated);
         self.say(task, TaskState::TaskRunning, message, reason, Some(healthy));
@@ -512,7 +512,7 @@ impl World {
         );
     }
 
-    /// What the master says of a task whose state is this now.
+    /// Builds the master's update for a task in this new state.
     fn made(
         &mut self,
         task: &TaskId,
@@ -566,7 +566,7 @@ impl World {
         wanted.map(|live| live.task.id.clone()).collect()
     }
 
-    /// Everything that was launched runs.
+    /// Reports all launched tasks as running.
     pub(crate) fn launches_run(&mut self) {
         let tasks = self.staging().into_iter();
         let updates = tasks.map(|task| self.made(&task, TaskState::TaskRunning, "", None, None));
@@ -575,14 +575,14 @@ impl World {
         self.all_acknowledged();
     }
 
-    /// Everything that was to be killed is dead.
+    /// Completes all requested kills.
     pub(crate) fn kills_end(&mut self) {
         for task in self.kills() {
             self.update(&task, TaskState::TaskKilled, "");
         }
     }
 
-    /// Every probe that was asked for ends like this.
+    /// Completes all requested probes with this outcome.
     pub(crate) fn probes_end(&mut self, outcome: &Outcome) {
         for probe in std::mem::take(&mut self.probes) {
             self.step(Input::Probed {
@@ -593,7 +593,7 @@ impl World {
         }
     }
 
-    /// The registry answers what was asked about a tag last.
+    /// Answers the latest request to resolve a tag.
     pub(crate) fn tag_is(&mut self, digest: Option<&str>) {
         let (app, version, _) = self.tags.pop().expect("a question about a tag");
         self.step(Input::Tag {
@@ -603,7 +603,7 @@ impl World {
         });
     }
 
-    /// Time passes; deadlines on the way are met.
+    /// Advances time, with a tick at every deadline on the way.
     pub(crate) fn pass(&mut self, time: Duration) {
         let end = self.now + time;
         let mut turns = 0;
@@ -616,7 +616,7 @@ impl World {
         self.now = end;
     }
 
-    /// Offers, launches, kills and good health until nothing more happens.
+    /// Runs offers, launches, kills and successful probes until nothing changes.
     pub(crate) fn settle(&mut self) {
         for _ in 0..200 {
             let before = (self.used_ids.len(), self.tasks.len(), self.n_operations);
@@ -661,7 +661,7 @@ impl World {
     }
 }
 
-/// The tasks of a launch; the first of a group holds what its executor does.
+/// The tasks of a launch. The first task of a group also holds its executor's resources.
 fn launched(operation: Operation) -> Vec<Task> {
     match operation {
         Operation::Launch(tasks) => tasks,

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::common::World;
 
-/// One agent with 100 MiB of its own disk, and these disks, such as `("disk:8", "MOUNT", "/a")`.
+/// One agent with a root disk of 100 MiB, and these disks, such as `("disk:8", "MOUNT", "/a")`.
 fn world(disks: &[(&str, &str, &str)]) -> World {
     let config = Config {
         role: "db".parse().unwrap(),

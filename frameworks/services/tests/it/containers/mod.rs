@@ -1,5 +1,5 @@
-//! Definitions that name a container, as people wrote them for Marathon 0.8 to 1.11: what is made of
-//! them, what an agent is told, and what the API shows.
+//! Definitions with a container, as users wrote them for Marathon 0.8 to 1.11: how they are parsed,
+//! what an agent receives, and what the API shows.
 
 mod disks;
 mod networks;
@@ -12,7 +12,7 @@ use allotment_proto::mesos::{health_check, image, volume};
 use allotment_services::Config;
 use serde_json::{Value, json};
 
-/// Of Marathon 0.8, with everything in `docker`.
+/// A definition for Marathon 0.8, with everything in `docker`.
 const OLD: &str = r#"{
   "id": "web", "cpus": 0.1, "mem": 65, "instances": 1,
   "container": {
@@ -34,7 +34,7 @@ const OLD: &str = r#"{
   "labels": { "HAPROXY_GROUP": "external" }
 }"#;
 
-/// The same in Marathon 1.5's words, run by Mesos' own containerizer.
+/// The same in Marathon 1.5's format, for the Mesos containerizer.
 const NEW: &str = r#"{
   "id": "/web", "cpus": 0.1, "mem": 65, "args": ["--port", "80"],
   "networks": [{ "mode": "container/bridge" }],
@@ -47,7 +47,7 @@ const NEW: &str = r#"{
   "healthChecks": [{ "protocol": "MESOS_HTTP", "path": "/", "portIndex": 0 }]
 }"#;
 
-/// A cluster of one agent that runs this app; its task.
+/// A cluster of one agent that runs this app, and the app's task.
 fn launched(definition: &str) -> (World, Task) {
     let mut w = World::new().agent("a1", AGENT);
     let answer = w.post(definition);
@@ -65,7 +65,7 @@ fn contained(task: &Task) -> (&Command, &ContainerInfo) {
     }
 }
 
-/// What the API shows of an app, without what depends on the moment.
+/// An app as the API shows it, without time-dependent fields.
 fn shown(w: &mut World) -> Value {
     let mut app = w.get("/v2/apps/web")["app"].clone();
     let fields = app.as_object_mut().unwrap();
@@ -142,7 +142,7 @@ fn mesos_containers_have_an_image_and_networks_beside_it() {
     assert_eq!(network.name(), "bridge");
     assert_eq!(network.port_mappings[0].container_port, 80);
     assert_eq!(container.volumes[0].host_path(), "kept");
-    // The agent asks from inside.
+    // The agent probes from inside the container.
     let check = task.health_check.unwrap();
     assert_eq!(check.http.unwrap().port, 80);
     assert_eq!(check.r#type, Some(health_check::Type::Http.into()));
@@ -337,7 +337,7 @@ fn secrets_go_by_reference() {
     assert_eq!(env, json!({"KEY": {"secret": "key"}}));
 }
 
-/// As the version before containers wrote it.
+/// An app as the version before containers stored it.
 const STORED: &str = r#"{"id":"/web","backoffFactor":1.15,"backoffSeconds":1,"cmd":"serve it",
     "constraints":[],"cpus":1,"disk":0,"env":{},"executor":"","fetch":[],"gpus":0,"healthChecks":[],
     "instances":1,"killSelection":"YOUNGEST_FIRST","labels":{},"maxLaunchDelaySeconds":300,"mem":128,
@@ -394,7 +394,8 @@ fn a_tag_is_asked_about_once_and_all_instances_run_what_it_meant() {
     w.settle();
     assert!(w.tags.is_empty(), "{:?}", w.tags);
     assert_eq!(images(&w), [pinned.as_str(), pinned.as_str()]);
-    // Whoever wants the latest gets it with each change, and where nobody knows the tag is good.
+    // With `forcePullImage`, each change resolves the tag again. If that fails, the tag itself is
+    // used.
     let force = r#"{"container":{"docker":{"image":"nginx:1.27","forcePullImage":true}}}"#;
     w.ask("PATCH", "/v2/apps/web", force);
     w.tag_is(None);

@@ -1,4 +1,4 @@
-//! Networks and ports of apps: what each form of a definition means, and who reaches what.
+//! Networks and ports of apps: what each form of a definition means, and how instances are reached.
 
 use std::net::IpAddr;
 
@@ -77,7 +77,7 @@ fn an_app_may_move_from_one_network_to_another() {
     assert_eq!(app["container"]["docker"]["image"], "nginx");
 }
 
-/// Reached at its own address: nothing is published.
+/// An app that is reached at its own address, without published ports.
 const ALONE: &str = r#"{"id":"/web","networks":[{"mode":"container","name":"blue"}],
     "container":{"type":"MESOS","docker":{"image":"nginx"},"portMappings":[{"containerPort":80}]},
     "healthChecks":[{"protocol":"HTTP","path":"/","portIndex":0}]}"#;

@@ -1,4 +1,4 @@
-//! Apps with persistent volumes: their instances return to their data, whatever happens.
+//! Apps with persistent volumes: their instances always return to their data.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,7 +24,7 @@ fn world() -> World {
     World::with(config).agent("a1", AGENT).agent("a2", AGENT)
 }
 
-/// The volumes that tasks use, with the agents where they are.
+/// The volumes that tasks use, with their agents.
 fn used(w: &World) -> BTreeMap<String, String> {
     let mut used = BTreeMap::new();
     for live in w.tasks.values() {
@@ -37,7 +37,7 @@ fn used(w: &World) -> BTreeMap<String, String> {
     used
 }
 
-/// All volumes that there are.
+/// The number of existing volumes.
 fn kept(w: &World) -> usize {
     let free = w.agents.values().map(|agent| agent.free.volumes().count());
     free.sum::<usize>() + used(w).len()
@@ -90,7 +90,7 @@ fn an_update_replaces_instances_where_they_are() {
     w.settle();
     let before = used(&w);
     w.ask("PATCH", "/v2/apps/db", r#"{"env":{"A":"1"}}"#);
-    // Half of them, which is one, may be away.
+    // Half of the instances, which is one, may be down.
     assert_eq!(w.kills().len(), 1);
     w.settle();
     assert_eq!((w.running().len(), used(&w)), (2, before));

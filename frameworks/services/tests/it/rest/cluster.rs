@@ -1,4 +1,5 @@
-//! The real master, scripted agents and plain HTTP for the tests of this folder and its neighbour.
+//! The real master, scripted agents and plain HTTP, for the tests in this directory and the Python
+//! client's.
 
 use std::path::Path;
 use std::time::Duration;
@@ -34,13 +35,14 @@ pub(crate) async fn services(master: &str) -> allotment_services::Running {
     allotment_services::start(config(master)).await.unwrap()
 }
 
-/// An agent that does as it is told, without processes. Ends with its stream.
+/// A scripted agent without processes. It stops when its stream ends.
 pub(crate) async fn agent(master: &str, resources: &str) -> tokio::task::JoinHandle<()> {
     let (launched, _) = mpsc::unbounded_channel();
     telling_agent(master, resources, launched).await
 }
 
-/// The same, which tells `launched` of its tasks. Each has the address [`CONTAINER`], wherever it is.
+/// The same, but it sends its tasks to `launched`. Each task has the address [`CONTAINER`], on
+/// every agent.
 pub(crate) async fn telling_agent(
     master: &str,
     resources: &str,
@@ -134,7 +136,7 @@ pub(crate) async fn telling_agent(
     })
 }
 
-/// Where the containers of scripted agents say that they are.
+/// The address that scripted agents report for their containers.
 pub(crate) const CONTAINER: &str = "10.1.2.3";
 
 pub(crate) struct Reply {
@@ -157,13 +159,14 @@ impl Reply {
     }
 }
 
-/// One HTTP/1.1 exchange, byte by byte as told: no client library tidies the request up.
+/// One HTTP/1.1 exchange with exactly these bytes, so that no client library normalizes the
+/// request.
 pub(crate) async fn raw(url: &str, request: &[u8]) -> Reply {
     let address = url.strip_prefix("http://").unwrap();
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(request).await.unwrap();
     let mut bytes = Vec::new();
-    // A server that refuses a large body closes while it is still being sent.
+    // A server that rejects a large body closes the connection while it is still being sent.
     let _ = stream.read_to_end(&mut bytes).await;
     let text = String::from_utf8(bytes).unwrap();
     let (headers, body) = text.split_once("\r\n\r\n").unwrap_or((&text, ""));
@@ -183,7 +186,7 @@ pub(crate) async fn ask(url: &str, method: &str, target: &str, body: &str) -> Re
     raw(url, request.as_bytes()).await
 }
 
-/// Asks until the answer is as wanted; a cluster changes in its own time.
+/// Polls until the response satisfies `wanted`, because the cluster changes asynchronously.
 pub(crate) async fn until(url: &str, target: &str, wanted: impl Fn(&Reply) -> bool) -> Reply {
     for _ in 0..2000 {
         let reply = ask(url, "GET", target, "").await;

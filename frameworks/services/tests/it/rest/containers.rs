@@ -1,5 +1,5 @@
-//! Apps in containers on their way through the process: secrets and digests come from outside, and
-//! addresses from the agent.
+//! Apps in containers, through the real process: secrets and digests come from outside the core,
+//! and addresses from the agent.
 
 use allotment_images::web::Body;
 use allotment_images::{Registries, Tags, Web};
@@ -46,7 +46,7 @@ async fn a_container_gets_its_secrets_and_the_image_that_its_tag_means() {
 
     let created = ask(url, "POST", "/v2/apps", APP).await;
     assert_eq!(created.status, 201, "{}", created.text);
-    // Its secret is missing: it fails, says so, and is tried again.
+    // The secret is missing, so the task fails with that reason and is retried.
     let failed = until(url, "/v2/apps/web", |reply| {
         reply.json()["app"].get("lastTaskFailure").is_some()
     });

@@ -1,7 +1,7 @@
 //! The REST API over real HTTP, with the real master over TCP.
 //!
-//! The agents are scripted: gRPC clients that register, say that what they are told to launch
-//! runs, and that what they are told to kill is dead. No process is started here.
+//! The agents are scripted: gRPC clients that register, report launched tasks as running, and
+//! report killed tasks as killed. No process is started here.
 
 pub(crate) mod cluster;
 mod containers;

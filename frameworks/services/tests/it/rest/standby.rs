@@ -1,4 +1,4 @@
-//! Two services processes of one name: one leads, the other passes on what it is asked.
+//! Two services processes with one name: one leads, and the other forwards its requests.
 
 use allotment_services::Running;
 use serde_json::{Value, json};
@@ -39,7 +39,7 @@ async fn a_standby_answers_for_the_leader_and_says_so() {
     assert_eq!(direct.header("x-marathon-leader"), Some(first.url()));
     assert_eq!(direct.header("x-marathon-via"), None);
 
-    // What each answers for itself.
+    // The endpoints that each process answers itself.
     for asked in [&first, &second] {
         assert_eq!(leader(asked).await, place(&first));
         assert_eq!(ask(asked.url(), "GET", "/ping", "").await.text, "pong");
@@ -51,7 +51,7 @@ async fn a_standby_answers_for_the_leader_and_says_so() {
     let metrics = ask(second.url(), "GET", "/metrics", "").await.text;
     assert!(metrics.contains("\nservices_leading 0\n"), "{metrics}");
 
-    // Streams go to the leader themselves.
+    // Event streams are redirected to the leader.
     let events = ask(second.url(), "GET", "/v2/events?plan-format=light", "").await;
     assert_eq!(events.status, 302);
     let there = format!("{}/v2/events?plan-format=light", first.url());
@@ -81,7 +81,8 @@ async fn leadership_goes_over_and_back_and_the_tasks_stay() {
     ask(first.url(), "POST", "/v2/apps", WEB).await;
     let before = until(first.url(), "/v2/apps/web", running(3)).await.json();
 
-    // Asked of either, the leader gives up; the other takes over, and the first stands by.
+    // Whichever process gets the request, the leader abdicates. The other takes over, and the first
+    // becomes the standby.
     let gone = ask(second.url(), "DELETE", "/v2/leader", "").await;
     assert_eq!(
         gone.json(),
@@ -99,7 +100,7 @@ async fn leadership_goes_over_and_back_and_the_tasks_stay() {
         let after = until(asked.url(), "/v2/apps/web", running(3)).await.json();
         assert_eq!(after["app"]["tasks"], before["app"]["tasks"]);
     }
-    // One that ends gives up by itself.
+    // A process that stops releases leadership.
     second.stop().await;
     ready(first.url()).await;
     assert_eq!(elected(&first).await, true);

@@ -28,7 +28,7 @@ impl Ear {
         ear
     }
 
-    /// Hears on until this was said; false when the stream ended before.
+    /// Reads until `wanted` is received. Returns false if the stream ends first.
     async fn until(&mut self, wanted: &str) -> bool {
         let mut piece = [0; 4096];
         while !self.heard.contains(wanted) {
@@ -43,7 +43,7 @@ impl Ear {
         true
     }
 
-    /// The id of the last event heard whole.
+    /// The id of the last completely received event.
     fn last(&self) -> String {
         let mut lines = self.heard.lines().rev();
         let ids = lines.find_map(|line| line.strip_prefix("id: "));

@@ -1,4 +1,4 @@
-//! What needs attention, in two sentences.
+//! The list of apps that need attention, each explained in two sentences.
 
 use allotment_framework_sdk::api::TaskState;
 use serde_json::json;

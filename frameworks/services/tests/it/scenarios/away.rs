@@ -1,4 +1,4 @@
-//! Agents, masters and processes that are away for a while.
+//! Temporary outages of agents, masters and services processes.
 
 use allotment_framework_sdk::api::{Event, Reason, TaskState};
 
@@ -171,7 +171,8 @@ fn tasks_that_a_restarted_master_is_silent_about_are_asked_about_until_it_answer
     });
     w.subscribed();
     w.reconciled.clear();
-    // It waits for their agents, and until these are back every answer would be wrong.
+    // The master waits for the tasks' agents, because any answer would be wrong until they
+    // reregister.
     w.pass(secs(60));
     for task in &tasks {
         let times = w.reconciled.iter().filter(|asked| *asked == task).count();

@@ -1,4 +1,4 @@
-//! Changes of apps, from request to rest.
+//! Changes of apps, from the request to completion.
 
 use allotment_framework_sdk::api::TaskState;
 use serde_json::json;

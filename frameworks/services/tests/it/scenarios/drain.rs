@@ -12,7 +12,7 @@ fn set_drained(w: &mut World, name: &str, is_drained: bool) {
         .drained = is_drained;
 }
 
-/// Lets seconds pass, and checks that three instances get traffic in each.
+/// Advances by this many seconds, and checks that three instances get traffic in each.
 fn live_at_capacity(w: &mut World, seconds: u64) {
     for _ in 0..seconds {
         assert!(w.shown("/web", "TASK_RUNNING").len() >= 3);

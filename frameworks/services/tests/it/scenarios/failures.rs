@@ -1,4 +1,4 @@
-//! Tasks that end, are killed, vanish or are sick.
+//! Tasks that exit, are killed, vanish or are unhealthy.
 
 use std::time::Duration;
 

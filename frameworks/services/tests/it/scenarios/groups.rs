@@ -1,4 +1,4 @@
-//! Groups of apps, and which of them start after which.
+//! Groups of apps, and their start order.
 
 use allotment_framework_sdk::api::TaskState;
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! What definitions in the wild say, and what clients count on.
+//! Real-world definitions, and behaviour that clients rely on.
 
 use serde_json::json;
 

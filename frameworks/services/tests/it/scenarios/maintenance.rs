@@ -1,4 +1,4 @@
-//! Agents that operators planned to be away: they are left in time, and only for good reason.
+//! Agents with scheduled maintenance are vacated in time, and only when necessary.
 
 use allotment_framework_sdk::api::Event;
 
@@ -24,7 +24,7 @@ fn an_agent_is_left_before_its_absence_and_never_at_the_cost_of_health() {
     let per_agent = w.tasks_per_agent();
     assert_eq!((per_agent["a1"], per_agent["a2"] + per_agent["a3"]), (0, 3));
     assert_eq!(w.left.len(), 1, "the operator hears that it is empty");
-    // Nothing new goes there until it is back.
+    // Nothing new is launched there until the window has ended.
     w.ask("PUT", "/v2/apps/web", r#"{"instances":6}"#);
     w.live(2);
     assert_eq!((w.tasks_per_agent()["a1"], w.running().len()), (0, 6));

@@ -1,4 +1,4 @@
-//! What becomes of apps, told over the pure core and an imaginary cluster, one file per idea.
+//! Scenarios for apps, over the pure core and a simulated cluster, with one file per topic.
 
 mod attention;
 mod auto_rollback;

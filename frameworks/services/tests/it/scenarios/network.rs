@@ -1,4 +1,4 @@
-//! Names, published ports and closed groups, as the master hears of them.
+//! Names, published ports and closed groups, as the master receives them.
 
 use allotment_framework_sdk::api::{Command, Task, TaskState};
 use allotment_framework_sdk::security::{Caller, Kind};
@@ -30,7 +30,7 @@ fn label<'a>(task: &'a Task, key: &str) -> &'a str {
     task.labels.get(key).map_or("", String::as_str)
 }
 
-/// The status and the body of a POST by a user with these rights.
+/// The status and the body of a POST by a user with these permissions.
 fn post_as(w: &mut World, rights: &str, app: &Value) -> (u16, String) {
     let request = request::read("POST", "/v2/apps", "", app.to_string().as_bytes()).unwrap();
     let caller = Caller::new(Kind::User, "alice", vec![rights.parse().unwrap()]);

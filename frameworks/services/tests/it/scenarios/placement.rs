@@ -1,4 +1,4 @@
-//! Where instances go, and what is said when they go nowhere.
+//! Where instances are placed, and the explanation when they cannot be.
 
 use serde_json::json;
 

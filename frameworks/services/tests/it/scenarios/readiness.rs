@@ -1,4 +1,4 @@
-//! New instances that are asked whether they are ready, and what listeners hear of apps.
+//! Readiness checks of new instances, and the events that apps publish.
 
 use allotment_framework_sdk::api::TaskState;
 use allotment_services::core::health::Outcome;

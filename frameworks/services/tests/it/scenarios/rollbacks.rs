@@ -1,4 +1,5 @@
-//! Going back in the middle of a change: what still is as it shall be stays.
+//! Rolling back in the middle of a change keeps the instances that already have the right
+//! configuration.
 
 use allotment_framework_sdk::Command;
 use allotment_types::TaskId;
@@ -7,7 +8,8 @@ use serde_json::json;
 use crate::common::World;
 use crate::scenarios::web;
 
-/// An update of three instances of which one is through; the old ones that nobody touched.
+/// An update of three instances, of which one is done. Also returns the old tasks that are
+/// untouched.
 fn half_updated() -> (World, String, Vec<TaskId>) {
     let mut w = web();
     let old = w.running();
@@ -28,7 +30,7 @@ fn half_updated() -> (World, String, Vec<TaskId>) {
     (w, update.deployment.unwrap_or_default(), untouched)
 }
 
-/// Goes back from the deployment of this id.
+/// Rolls back the deployment with this id.
 type GoBack = dyn Fn(&mut World, &str);
 
 fn all_serve(w: &World, line: &str) -> bool {

@@ -1,4 +1,5 @@
-//! Large apps: what they carry is cut into pieces, and what could not be kept is refused in time.
+//! Large apps: their data is split into pieces, and changes that would not fit the store are
+//! rejected up front.
 
 use serde_json::json;
 

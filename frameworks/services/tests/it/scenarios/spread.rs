@@ -1,4 +1,4 @@
-//! GROUP_BY: even over the values that can be used, whatever becomes of the others.
+//! GROUP_BY spreads evenly over the usable values, regardless of the others.
 
 use serde_json::json;
 
@@ -14,7 +14,7 @@ fn racks() -> World {
     w
 }
 
-/// Makes a rack useless.
+/// Makes a rack unusable.
 type Prepare = dyn Fn(&mut World);
 
 fn spread(instances: u32, constraints: &serde_json::Value) -> String {

@@ -1,4 +1,4 @@
-//! Who does not want what: filters, suppression, smallest bundles, maintenance.
+//! Filters, suppression, minimum offer sizes and maintenance.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -48,7 +48,7 @@ fn a_filter_shorter_than_the_time_between_rounds_still_lets_the_other_one_have_i
         };
         let back = crate::support::grant_of(&offer);
         c.module.recover(c.now, &offer.agent, &back, shortly);
-        // The next round is at once, not after an interval that outlives the filter.
+        // The next round runs immediately, not after an interval that outlives the filter.
         assert_eq!(c.offers(), ["f2/role2 a2 cpus:1; mem:512"]);
     });
 }
@@ -113,7 +113,8 @@ fn a_framework_is_offered_no_less_than_one_of_the_smallest_bundles_of_that_role(
         assert_eq!(c.offers(), ["f1/role1 a2 cpus:1; mem:2048"]);
         c.agent("a3", "cpus:2; mem:1");
         assert_eq!(c.offers(), ["f1/role1 a3 cpus:2; mem:1"]);
-        // The other role wants what the module is configured to, and somebody else wants fragments.
+        // The other role uses the module's default minimum, and another framework accepts
+        // fragments.
         c.module.revive(&f("f1"), &roles(&["role2"]));
         assert_eq!(c.offers(), ["f1/role2 a1 cpus:1; mem:1024"]);
         c.agent("a4", "cpus:0.001; mem:1");
@@ -148,7 +149,7 @@ fn whoever_holds_something_on_an_agent_that_will_be_away_is_asked_once_to_leave(
             (&f("f1"), &a("a1"), away)
         );
         assert_eq!(c.round().inverse, []);
-        // It declines for 5 s, and is asked again.
+        // It declines for 5 s and then gets another inverse offer.
         let until = c.now + Duration::from_secs(5);
         c.module.answer_inverse(&a("a1"), &f("f1"), Some(until));
         assert_eq!(c.module.next_deadline(), Some(until));
@@ -156,7 +157,8 @@ fn whoever_holds_something_on_an_agent_that_will_be_away_is_asked_once_to_leave(
         assert_eq!(c.round().inverse, []);
         c.later(1);
         assert_eq!(c.round().inverse, round.inverse);
-        // The agent goes on being offered; who takes something there is asked at once.
+        // The agent is still offered. A framework that gets resources there receives an inverse
+        // offer immediately.
         c.module.suppress(&f("f1"), &BTreeSet::new());
         c.ends("a1", "f1", "*", "cpus:2; mem:1024");
         let round = c.round();

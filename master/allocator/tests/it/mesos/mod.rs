@@ -1,5 +1,5 @@
-//! The scenarios that Mesos' own allocator and sorter tests name, each named after the sentence
-//! that it verifies. Every one is played to the reference, too.
+//! Scenarios from Mesos' own allocator and sorter tests, each named after the fact that it
+//! verifies. All of them also run against the reference allocator.
 
 mod filters;
 mod quota;

@@ -1,4 +1,4 @@
-//! Who may have how much, and is promised what: limits, guarantees, headroom, ancestors.
+//! Quotas: limits, guarantees, headroom and nested roles.
 
 use allotment_types::resources::{Disk, DiskSource};
 use allotment_types::{Fixed, Lot, Name, Value};
@@ -16,10 +16,10 @@ fn a_role_is_offered_no_more_than_its_limit() {
         assert_eq!(c.offers(), ["f1/role1 a1 cpus:2; mem:1024"]);
         c.agent("a2", "cpus:2; mem:1024");
         assert_eq!(c.offers(), [""; 0]);
-        // What ends makes room again, anywhere.
+        // An ended task frees quota for use on any agent.
         c.ends("a1", "f1", "role1", "cpus:1; mem:512");
         assert_eq!(c.offers(), ["f1/role1 a2 cpus:1; mem:512"]);
-        // A larger limit is news by itself.
+        // Raising the limit is enough to trigger new offers.
         c.quota("role1", "cpus:2; mem:1024", "cpus:3; mem:1536");
         assert_eq!(c.offers(), ["f1/role1 a1 cpus:1; mem:512"]);
     });
@@ -73,7 +73,7 @@ fn beyond_the_guarantees_what_is_left_is_shared_fairly() {
     });
 }
 
-/// A disk that is taken whole or left.
+/// An agent with an indivisible mount disk.
 fn with_mount(total: &str, mib: u64) -> allotment_allocator::AgentSpec {
     let mut spec = idle(total);
     let mount = Lot::PLAIN.with(|lot| {
@@ -138,7 +138,7 @@ fn a_disk_that_cannot_be_divided_is_offered_whole_or_not_at_all() {
 #[test]
 fn much_of_one_resource_does_not_make_up_for_a_guarantee_of_another() {
     scenario(|c| {
-        // `quota` holds more memory than it was promised, and none of its cores.
+        // `quota` holds more memory than its guarantee, and none of its guaranteed cores.
         c.quota("quota", "cpus:2; mem:512", "");
         c.framework("f1", &["quota"]);
         c.framework("f2", &["other"]);
@@ -146,7 +146,7 @@ fn much_of_one_resource_does_not_make_up_for_a_guarantee_of_another() {
         c.module
             .suppress(&crate::support::f("f1"), &Default::default());
         c.agent("a2", "cpus:3; mem:1024");
-        // Two cores stay for `quota`; of the memory nothing need stay.
+        // Two cores are held back for `quota`. No memory needs to be.
         assert_eq!(c.offers(), ["f2/other a2 cpus:1; mem:1024"]);
         c.module
             .revive(&crate::support::f("f1"), &Default::default());
@@ -184,10 +184,10 @@ fn what_a_role_below_holds_counts_towards_the_guarantee_above() {
             .suppress(&crate::support::f("f1"), &Default::default());
         let consumed = c.module.consumed(&role("a"));
         assert_eq!(consumed[&Name::CPUS], Fixed::units(1));
-        // One core is still promised to `a`, so that of two only one is spare.
+        // One core of the guarantee of `a` is unsatisfied, so only one of the two is spare.
         c.agent("a2", "cpus:2; mem:1024");
         assert_eq!(c.offers(), ["f2/other a2 cpus:1; mem:512"]);
-        // The promise is kept to a role below as well.
+        // A descendant role can use the guarantee too.
         c.module
             .revive(&crate::support::f("f1"), &Default::default());
         assert_eq!(c.offers(), ["f1/a/b a2 cpus:1; mem:512"]);

@@ -1,4 +1,4 @@
-//! Who is next: shares, weights, counts.
+//! The allocation order: shares, weights and grant counts.
 
 use allotment_types::resources::{Disk, PersistentVolume};
 use allotment_types::{Fixed, Lot, Name, Value};
@@ -43,7 +43,7 @@ fn reserved_resources_that_a_role_holds_count_in_its_share() {
         // Had the reserved cores not counted, role1 with one core would be next.
         c.agent("a3", "cpus:1");
         assert_eq!(c.offers(), ["f2/role2 a3 cpus:1"]);
-        // What is reserved goes to its role alone, whatever its share.
+        // Reserved resources are offered only to their role, whatever its share.
         c.agent("a4", "cpus:1; cpus(role1):10");
         assert_eq!(
             c.offers(),
@@ -89,7 +89,7 @@ fn what_is_free_on_an_agent_goes_whole_to_one_framework() {
         );
         c.ends("a0", "f1", "*", "cpus:1; ports:[3-4]");
         c.ends("a1", "f2", "*", "cpus:2; mem:1024; ports:[1-9]");
-        // Behind the agent that was granted last comes the other one.
+        // The next agent is the one after the most recently granted one.
         assert_eq!(
             c.offers(),
             [
@@ -132,7 +132,7 @@ fn equal_shares_are_ordered_by_how_often_they_were_granted_and_then_by_name() {
             c.rescind(&offer);
         }
         assert_eq!(asked.concat(), "abcabca");
-        // A role that comes later begins at none, so it is asked until it has caught up.
+        // A new role starts with a count of zero, so it is served first until it catches up.
         c.framework("f4", &["d"]);
         let offer = c.only_offer();
         assert_eq!(offer.role, role("d"));

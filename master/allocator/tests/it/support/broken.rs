@@ -1,4 +1,4 @@
-//! A module that is right but for one fault, to see that the suite can fail.
+//! A module with exactly one injected fault, to verify that the suite detects it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,7 +12,7 @@ use allotment_types::{AgentId, FrameworkId, Resources, Role, Timestamp};
 use super::reference::Reference;
 use super::{f, grant_of};
 
-/// What is wrong.
+/// The injected fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
     GrantsTwice,
@@ -39,7 +39,7 @@ pub(crate) enum Fault {
     NeverEndsARound,
     EndsRoundsEarly,
     Panics,
-    /// Not in [`Fault::ALL`]: only patience finds it.
+    /// Not in [`Fault::ALL`], because only the starvation check detects it.
     ForgetsCountsOfOne,
 }
 
@@ -93,7 +93,7 @@ impl Broken {
             settings.seed = WEATHER.fetch_add(1, Ordering::Relaxed);
         }
         let inner: Box<dyn Allocator> = match fault {
-            // Only a module that works in pieces can forget the rest.
+            // Only a module that splits rounds over calls can drop the remainder.
             Fault::EndsRoundsEarly => Box::new(Drf::new(Settings {
                 round_looks: 1,
                 ..settings
@@ -201,7 +201,7 @@ impl Around for Broken {
             && grant.framework == f("f0")
             && let Some(spec) = self.favourite.clone()
         {
-            // It comes back as new, and so is first again.
+            // It is added again as a new framework, so it is first again.
             self.inner.remove_framework(&grant.framework);
             self.inner.add_framework(&grant.framework, spec);
         }
@@ -256,7 +256,7 @@ impl Around for Broken {
         if self.has(Fault::DecidesAgainWithoutNews)
             && let Some(first) = round.allocations.first()
         {
-            // As if an offer that nobody answered had expired at once.
+            // Behave as if an unanswered offer had expired immediately.
             let back = grant_of(first);
             self.inner
                 .recover(now, &first.agent, &back, Recovery::Rescinded);

@@ -1,4 +1,4 @@
-//! A cluster in sentences: each scenario is played to the module and to the reference.
+//! A scenario language for tests. Each scenario runs against both the module and the reference.
 
 use std::time::Duration;
 
@@ -16,12 +16,12 @@ pub(crate) struct Cluster {
     pub(crate) now: Timestamp,
 }
 
-/// Plays a scenario with the usual settings.
+/// Runs a scenario with the default settings.
 pub(crate) fn scenario(play: impl Fn(&mut Cluster)) {
     scenario_with(&Settings::default(), play);
 }
 
-/// Plays a scenario to the reference, which must find the test right, and to the module.
+/// Runs a scenario against the reference, which validates the test itself, and against the module.
 pub(crate) fn scenario_with(settings: &Settings, play: impl Fn(&mut Cluster)) {
     let reference = Box::new(Reference::new(settings.clone()));
     let module = Box::new(Drf::new(settings.clone()));
@@ -38,7 +38,7 @@ impl Cluster {
         self.module.add_agent(&a(id), idle(total));
     }
 
-    /// An agent on which this runs already.
+    /// Adds an agent with these existing allocations.
     pub(crate) fn agent_in_use(&mut self, id: &str, total: &str, used: &[(&str, &str, &str)]) {
         let used = used
             .iter()

@@ -1,4 +1,4 @@
-//! Plays one history to the module and to the reference, which must answer alike.
+//! Replays one history against the module and the reference, which must give the same responses.
 
 use std::collections::BTreeSet;
 
@@ -17,15 +17,15 @@ pub(crate) struct Lockstep {
     world: World,
     module: Box<dyn Allocator>,
     reference: Reference,
-    /// How many facts were told.
+    /// The number of inputs sent.
     pub(crate) facts: u64,
     rounds: u64,
-    /// Calls that went on with a round.
+    /// The number of calls that continued an unfinished round.
     pub(crate) calls: u64,
 }
 
-/// Plays the steps and says where the two part. A round of the module that ends before it is over
-/// is asked to go on until it is: the pieces must be what the reference decides at once.
+/// Replays the steps and reports the first divergence. An unfinished round of the module is
+/// continued until it completes, and its combined result must equal the reference's.
 pub(crate) fn play(settings: &Settings, steps: &[Step]) -> Result<Lockstep, String> {
     let mut pair = Lockstep {
         world: World::default(),

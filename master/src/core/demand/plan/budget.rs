@@ -1,4 +1,4 @@
-//! How much may be reserved. Reserved room idles while it gathers, so holds are rationed.
+//! Limits on reserved room. It stays idle while it accumulates, so holds are rationed.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! One agent during planning: what is idle, what is claimed, and when more becomes free.
+//! One agent during planning: its idle and claimed resources, and when more becomes free.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ const UNKNOWN_GUESS: Duration = Duration::from_secs(600);
 /// Starting and stopping a container adds to a declared run time.
 const OVERRUN: Duration = Duration::from_secs(2);
 
-/// What is preempted as a whole: a task, or the tasks of a default executor.
+/// The unit of preemption: a task, or all tasks of a default executor.
 #[derive(Debug)]
 pub(in crate::core::demand) struct Occupant<'a> {
     pub(in crate::core::demand) framework: &'a FrameworkId,
@@ -59,12 +59,12 @@ pub(in crate::core::demand) struct Host<'a> {
     pub(super) occupants: Vec<Occupant<'a>>,
     /// The start of its maintenance window.
     pub(super) leaves_at: Option<Timestamp>,
-    /// What waiting units will take, and the part of it that is withheld from offers.
+    /// The resources that waiting units will take. The next field is the part withheld from offers.
     pub(super) claimed: Resources,
     pub(super) withheld: Resources,
     /// Backfilled tasks must end by then; `None`: a claim has no reliable start time.
     pub(super) backfill_until: Option<Timestamp>,
-    /// What becomes free, earliest first.
+    /// The expected releases, earliest first.
     releases: Vec<(Forecast, Resources)>,
 }
 
@@ -151,7 +151,7 @@ impl<'a> Host<'a> {
         Some(self.idle.minus(&uncovered))
     }
 
-    /// What is idle once every task that ends has ended.
+    /// The resources that are idle once all finite tasks have ended.
     pub(super) fn lasting_room(&self) -> Resources {
         let mut pool = self.idle.clone();
         self.releases
@@ -160,7 +160,7 @@ impl<'a> Host<'a> {
         pool
     }
 
-    /// What is idle once the selected occupants are gone.
+    /// The resources that are idle without the selected occupants.
     pub(super) fn idle_without(&self, is_gone: impl Fn(&Occupant<'_>) -> bool) -> Resources {
         let mut pool = self.idle.clone();
         for occupant in self.occupants.iter().filter(|occupant| is_gone(occupant)) {

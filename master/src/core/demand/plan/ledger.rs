@@ -24,7 +24,7 @@ pub(in crate::core::demand) enum Blocked {
 #[derive(Debug, Clone)]
 pub(in crate::core::demand) struct Ledger<'a> {
     pub(in crate::core::demand) quotas: &'a BTreeMap<Role, Quota>,
-    /// Of each role with a quota, including the roles below it.
+    /// The consumption of each role with a quota, including its descendants.
     pub(in crate::core::demand) used: BTreeMap<Role, Resources>,
     /// `free` less `promised` is available. Promises may exceed what is free.
     pub(in crate::core::demand) free: Resources,
@@ -132,7 +132,8 @@ impl Ledger<'_> {
         Ok(())
     }
 
-    /// The headroom that guarantees need when `role` uses `more`, and the role that lacks most.
+    /// The headroom that guarantees need when `role` uses `more`, and the role with the largest
+    /// shortfall.
     fn required(
         &self,
         name: &Name,

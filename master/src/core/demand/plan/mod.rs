@@ -1,11 +1,11 @@
 //! The planner: a pure function from a snapshot and the current holds to a [`Plan`].
 //!
 //! It walks the waiting units in order. Each one starts, gets a hold, or is skipped. A new hold is
-//! tentative, and is kept only if something behind it would otherwise overtake it.
+//! tentative, and is kept only if a later unit would otherwise overtake it.
 //!
-//! - `order`: who is next. `serve`: the decision for one unit. `outcome`: its reason.
-//! - `search`, `host`: where a unit fits. `victims`: whom to preempt. `ledger`: quotas.
-//! - `budget`: how much may be reserved.
+//! - `order`: the serving order. `serve`: the decision for one unit. `outcome`: its reason.
+//! - `search`, `host`: placement. `victims`: preemption. `ledger`: quotas.
+//! - `budget`: limits on reserved room.
 
 mod budget;
 mod host;
@@ -58,7 +58,7 @@ pub(super) struct Plan {
     pub(super) holds: Vec<Hold>,
     pub(super) timed_out: Vec<Hold>,
     pub(super) victims: Vec<Victim>,
-    /// What waiting holds withhold.
+    /// The resources that waiting holds withhold from offers.
     pub(super) restrictions: Restrictions,
     pub(super) outcomes: Vec<(EntryId, Outcome)>,
     /// A new guaranteed hold must be planned ahead of the older holds.
@@ -91,7 +91,7 @@ struct Line<'a> {
     /// Planned tasks by shape and agent group; planned and running tasks by agent.
     in_group: BTreeMap<(usize, usize), u32>,
     on_host: BTreeMap<usize, u32>,
-    /// Of the current unit: the role whose guarantee covers it, and the agents held for it.
+    /// For the current unit: the role whose guarantee covers it, and the agents held for it.
     guarantee: Option<Role>,
     held: BTreeSet<AgentId>,
     /// A unit found no room now, so later ones will not either.
@@ -134,13 +134,14 @@ struct Planner<'a> {
     hosts: Vec<Host<'a>>,
     disruptions: BTreeMap<(&'a FrameworkId, &'a str), u32>,
     shares: Shares<'a>,
-    /// Consumption with all planned units; without the tentative ones; of tasks that are not
+    /// Four ledgers: with all planned units; without the tentative ones; of tasks that are not
     /// stopping; and of tasks that never end.
     ledger: Ledger<'a>,
     confirmed: Ledger<'a>,
     surviving: Ledger<'a>,
     permanent: Ledger<'a>,
-    /// Among frameworks without a statement: the last position, and the first of an eager one.
+    /// Among frameworks without a statement: the last position, and the first position of one that
+    /// used its last offer.
     last_unstated: Option<Vec<u128>>,
     first_eager: Option<Vec<u128>>,
     accumulating: BTreeSet<AgentId>,

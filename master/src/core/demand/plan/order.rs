@@ -13,7 +13,8 @@ pub(in crate::core::demand) struct Shares<'a> {
     total: Resources,
     weights: &'a BTreeMap<Role, u64>,
     subtrees: BTreeMap<Role, Resources>,
-    /// Of a role's own frameworks together, and of each.
+    /// The allocations of each role's own frameworks together. The next field has them per
+    /// framework.
     leaves: BTreeMap<&'a Role, Resources>,
     clients: BTreeMap<(&'a FrameworkId, &'a Role), Resources>,
 }
@@ -77,8 +78,10 @@ impl<'a> Shares<'a> {
             .collect()
     }
 
-    /// The role on the path of `role`, and its weight, with which `role` stays ahead of `rival`
-    /// while a unit of `size` moves between them; `None`: it does already, or no weight would do.
+    /// The role on the path of `role`, and the weight it needs, for `role` to stay ahead of `rival`
+    /// while a unit of `size` moves between them.
+    ///
+    /// `None` if it already does, or if no weight would be enough.
     pub(super) fn weight_to_pass(
         &self,
         role: &Role,

@@ -1,4 +1,4 @@
-//! What a plan found for one entry. `explain` turns it into text.
+//! The planner's result for one entry. `explain` turns it into text.
 
 use allotment_types::{AgentId, Role, Timestamp};
 
@@ -6,7 +6,7 @@ use super::Blocked;
 
 #[derive(Debug, Clone, Default)]
 pub(in crate::core::demand) struct Outcome {
-    /// Of the first unit that cannot start.
+    /// The cause for the first unit that cannot start.
     pub(in crate::core::demand) cause: Option<Cause>,
     pub(in crate::core::demand) remedy: Remedy,
     /// Some unit fits now.
@@ -29,7 +29,7 @@ pub(in crate::core::demand) enum Cause {
     /// It gets room in its turn.
     Queued,
     Quota(Blocked),
-    /// The quota would block it even after all tasks have ended that ever do.
+    /// The quota would block it even after all finite tasks have ended.
     ExceedsQuota(Blocked),
     /// It would fit only if tasks ended that run indefinitely.
     Occupied,
@@ -38,7 +38,7 @@ pub(in crate::core::demand) enum Cause {
     Declined,
 }
 
-/// A change of the sharing settings that helps, beside what the cause implies.
+/// A change of the sharing settings that would help, in addition to what the cause implies.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(in crate::core::demand) enum Remedy {
     #[default]

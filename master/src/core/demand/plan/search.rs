@@ -9,7 +9,7 @@ use super::host::{Forecast, Host};
 use super::{Line, Planner};
 use crate::core::demand::Claim;
 
-/// The place of one task.
+/// The placement of one task.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Slot {
     pub(super) host: usize,
@@ -19,7 +19,7 @@ pub(super) struct Slot {
     pub(super) is_backfill: bool,
     /// Indexes of the host's occupants.
     pub(super) victims: Vec<usize>,
-    /// Another agent would have done, too.
+    /// Whether another agent was also possible.
     pub(super) had_choice: bool,
 }
 
@@ -36,7 +36,7 @@ impl Slot {
 pub(super) struct Candidate<'c, 'a> {
     pub(super) at: usize,
     pub(super) host: &'c Host<'a>,
-    /// What the task would take from a pool, after the unit's earlier tasks on this agent.
+    /// Computes the task's claim on a pool, after the unit's earlier tasks on this agent.
     pub(super) take: &'c dyn Fn(&Resources) -> Option<Resources>,
     pub(super) earlier: &'c [Slot],
     /// With `spread`: the entry's tasks in the agent's group, and on the agent.
@@ -219,7 +219,8 @@ impl<'a> Planner<'a> {
         .is_some()
     }
 
-    /// What the allocation module accumulates for other frameworks yields only to guarantees.
+    /// Whether the unit may use this agent. Only guarantees override the allocation module's
+    /// accumulations for other frameworks.
     fn may_claim(&self, line: &Line<'_>, host: &Host<'_>) -> bool {
         line.guarantee.is_some()
             || !self.accumulating.contains(host.id)

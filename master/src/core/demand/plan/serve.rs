@@ -92,7 +92,7 @@ impl<'a> Planner<'a> {
             && self.admit(line, &self.confirmed).is_ok()
             && self.would_fit(line, |host| host.idle.minus(&host.withheld))
         {
-            // Only tentative holds are in its way, and an ordinary offer would ignore them.
+            // Only tentative holds block it, and an ordinary offer would ignore them.
             self.confirm();
         }
         hold.stage = Stage::Waiting;
@@ -125,7 +125,7 @@ impl<'a> Planner<'a> {
         let in_place = (!hold.claims.is_empty())
             .then(|| self.search_now(line, &hold.claims))
             .flatten();
-        // Starting elsewhere would mean that its victims died in vain.
+        // Starting elsewhere would waste the preemption.
         if in_place.is_some() || hold.preempted || line.has_no_room {
             return in_place;
         }

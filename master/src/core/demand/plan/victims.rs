@@ -21,7 +21,7 @@ struct Harm {
     lost_work: u128,
 }
 
-/// What the victims chosen so far take from their roles and disruption budgets.
+/// The losses that the victims chosen so far cause to their roles and disruption budgets.
 #[derive(Debug, Default)]
 struct Losses<'a> {
     roles: BTreeMap<Role, Resources>,

@@ -1,4 +1,4 @@
-//! What a declaration may contain. Each error has the cause, a semicolon, and the fix.
+//! Validates declarations. Each error has the cause, a semicolon, and the fix.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;

@@ -1,11 +1,12 @@
-//! Services whose names, virtual IPs and endpoints a framework declares (`allot/v1/declared.proto`).
+//! Services whose names, virtual IPs and endpoints a framework declares
+//! (`allot/v1/declared.proto`).
 //!
-//! - This file: the call, and which framework has a zone and a range. `check`: what is valid.
+//! - This file: the call, and which framework owns a zone and a range. `check`: validation.
 //! - `service`: one service's virtual IP and ports. `rows`: its rows in the table.
-//! - `view`: what operators and the framework see of them.
+//! - `view`: the views for operators and for the framework.
 //!
 //! A declaration is stored even where it conflicts with another, and takes effect when the conflict
-//! ends. What was granted is stored with it, so that a new leader decides the same.
+//! ends. The grants are stored with it, so that a new leader reaches the same decisions.
 
 mod check;
 mod rows;
@@ -35,11 +36,11 @@ pub(super) struct Declarations {
     zones: BTreeMap<FrameworkId, Zone>,
     /// The size of all services in the store.
     n_bytes: usize,
-    /// A port or a virtual IP has become free.
+    /// Whether a port or a virtual IP has been released.
     pub(super) has_released: bool,
 }
 
-/// What one framework has declared.
+/// The zone and services that one framework has declared.
 #[derive(Debug, Default)]
 struct Zone {
     claim: ZoneClaim,
@@ -50,9 +51,9 @@ struct Zone {
     by_task: BTreeMap<TaskId, BTreeSet<(String, usize)>>,
     /// The services that wait for a virtual IP or a port.
     waiting: BTreeSet<String>,
-    /// By the service's key, which is empty for the zone and its range.
+    /// Problems by service key. The key is empty for the zone and its range.
     problems: BTreeMap<String, Vec<String>>,
-    /// The framework does not know the current problems.
+    /// Whether the current problems still have to be sent to the framework.
     has_news: bool,
 }
 
@@ -196,7 +197,7 @@ impl Network {
         }
     }
 
-    /// Lets waiting services ask again after a release.
+    /// Retries the waiting services after a release.
     pub(super) fn retry_declared(&mut self, cluster: ClusterTables<'_>) {
         for id in Vec::from_iter(self.declared.zones.keys().cloned()) {
             self.redo_services(cluster, &id, |zone| zone.waiting.iter().cloned().collect());
@@ -240,7 +241,7 @@ impl Network {
         }
     }
 
-    /// Gives a framework what it can have of `wanted`. Returns whether its claim has changed.
+    /// Grants a framework the available parts of `wanted`. Returns whether its claim has changed.
     fn grant_zone(
         &mut self,
         cluster: ClusterTables<'_>,
@@ -293,7 +294,7 @@ impl Network {
         ))
     }
 
-    /// The zones or their ranges have changed.
+    /// Propagates a change of zones or ranges to subnet allocation and to the agents' settings.
     fn announce_zones(&mut self) {
         let ranges = self.config.vip_ranges();
         self.subnets

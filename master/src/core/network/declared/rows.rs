@@ -21,7 +21,7 @@ use super::service::published;
 /// Why an endpoint gets no connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Withheld {
-    /// It has no row.
+    /// The endpoint has no row.
     Absent(&'static str),
     NotReady(&'static str),
 }
@@ -119,7 +119,7 @@ fn row(
 }
 
 impl Network {
-    /// An endpoint's task, and what keeps connections from it.
+    /// An endpoint's task, and the reason why it gets no connections, if any.
     pub(super) fn declared_state(
         &self,
         cluster: ClusterTables<'_>,

@@ -1,4 +1,4 @@
-//! One declared service: what it is granted, and what is stored of it.
+//! One declared service: its grants and its stored state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -15,11 +15,12 @@ use super::super::labels::{Frontend, NAME_LEN_MAX};
 use super::{Zone, check, rows};
 use crate::core::network::error::DeclaredServiceError;
 
-/// Of one framework.
+/// The maximum number of services of one framework.
 const SERVICES_MAX: usize = 20_000;
-/// Of all frameworks. The rest of the store's namespace is for subnets and other services.
+/// The maximum size of all frameworks' services. The rest of the store's namespace is for subnets
+/// and other services.
 const BYTES_MAX: usize = 40 << 20;
-/// For a service's key in the store and what it is granted.
+/// The bytes counted for a service's store key and its grants.
 const OVERHEAD: usize = 512;
 
 #[derive(Debug)]
@@ -47,7 +48,7 @@ impl Declared {
         endpoints.filter_map(|(at, one)| Some((at, TaskId::parse(one.task_id.as_ref()?).ok()?)))
     }
 
-    /// An id stays the same when other endpoints come and go.
+    /// Assigns row ids. An id stays the same when other endpoints are added or removed.
     fn name_rows(&mut self) {
         let service = &self.claim.service;
         let mut counts = BTreeMap::new();
@@ -60,7 +61,7 @@ impl Declared {
     }
 }
 
-/// The ports of every agent that lead to a port.
+/// The published ports, open on every agent, that forward to a port.
 pub(super) fn published(port: &DeclaredPort) -> impl Iterator<Item = Frontend> {
     port.published.iter().map(|number| Frontend {
         is_published: true,
@@ -69,7 +70,7 @@ pub(super) fn published(port: &DeclaredPort) -> impl Iterator<Item = Frontend> {
 }
 
 impl Network {
-    /// Replaces the service with this one's key. An invalid one only removes the old one.
+    /// Replaces the service that has the same key. An invalid service only removes the old one.
     pub(super) fn declare(
         &mut self,
         cluster: ClusterTables<'_>,
@@ -111,7 +112,8 @@ impl Network {
         }
     }
 
-    /// Sets or removes a valid service. It keeps what it had, and gets what is free.
+    /// Sets or removes a valid service. It keeps its earlier grants, and is granted the requested
+    /// addresses and ports that are free.
     pub(super) fn set_declared(
         &mut self,
         cluster: ClusterTables<'_>,
@@ -190,7 +192,8 @@ impl Network {
         }
     }
 
-    /// What a service can have now. Notes why it cannot have the rest.
+    /// The virtual IP and ports that a service can be granted now. Records a problem for each that
+    /// it cannot.
     fn grant_service(
         &self,
         cluster: ClusterTables<'_>,

@@ -45,7 +45,8 @@ impl Network {
         }
     }
 
-    /// Adds all declared services, or the ones that are `asked` for with their endpoints.
+    /// Adds all declared services to the view, or only those that match the query, with their
+    /// endpoints.
     pub(in super::super) fn add_declared(
         &self,
         cluster: ClusterTables<'_>,
@@ -103,7 +104,7 @@ impl Network {
         cluster.task(id, &task)
     }
 
-    /// It has the role of its first task. Without one, only cluster-wide viewers see it.
+    /// A service has the role of its first task. Without tasks, only cluster-wide viewers see it.
     fn declared_view(
         &self,
         cluster: ClusterTables<'_>,

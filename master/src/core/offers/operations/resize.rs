@@ -1,4 +1,4 @@
-//! GROW_VOLUME and SHRINK_VOLUME: reserved disk joins a persistent volume, or leaves it.
+//! GROW_VOLUME and SHRINK_VOLUME: adds reserved disk to a persistent volume, or removes it.
 
 use allotment_proto::convert::resources_from_wire;
 use allotment_proto::mesos::{self, offer::operation};

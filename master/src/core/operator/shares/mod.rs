@@ -1,7 +1,6 @@
-//! Weights and quotas: what operators set of roles, checked and applied.
+//! Validates and applies the weights and quotas that operators set for roles.
 //!
-//! Whether quotas go together is [`quotas`]'; who gets what because of them is the allocation
-//! module's.
+//! [`quotas`] checks that quotas are consistent. The allocation module enforces them.
 
 mod quotas;
 
@@ -16,16 +15,17 @@ use super::super::io::Refusal;
 use super::super::out::About;
 use super::super::registry::{QuotaRecord, Record, Registry, WeightRecord};
 
-/// The least weight, in thousandths: shares are divided by it.
+/// The minimum weight, one thousandth. Shares are divided by the weight.
 const WEIGHT_MIN: f64 = 0.001;
-/// The largest weight; beyond, two roles would have to differ by more than a million.
+/// The maximum weight. A larger one would be needed only if two roles differed by a factor of more
+/// than a million.
 const WEIGHT_MAX: f64 = 1_000_000.0;
 /// How many roles may have a weight or quota of their own; each costs memory in every master.
 const ROLES_MAX: usize = 10_000;
-/// The most names in one quota.
+/// The maximum number of resource names in one quota.
 const NAMES_MAX: usize = 100;
 
-/// What was set, by role.
+/// The configured weights and quotas, by role.
 #[derive(Debug, Default)]
 pub(in super::super) struct Shares {
     pub(in super::super) weights: BTreeMap<Role, u64>,
@@ -33,8 +33,8 @@ pub(in super::super) struct Shares {
 }
 
 impl Shares {
-    /// What an earlier master left. Roles that are none are left out: they were checked when they
-    /// were written.
+    /// Recovers the settings from the registry. Invalid role names are skipped: they were validated
+    /// when they were written.
     pub(in super::super) fn from_registry(registry: &Registry) -> Self {
         let amounts = |amounts: &BTreeMap<String, u64>| -> Amounts {
             let amount = |(name, t): (&String, &u64)| {
@@ -210,8 +210,11 @@ impl Core {
         self.offers.want_round();
     }
 
-    /// Mesos rescinds every offer when the weight of a role in use changes. Only the roles that
-    /// compete with this one, siblings and their descendants, have an order that changed.
+    /// Rescinds the offers of the roles that compete with this one: its siblings and their
+    /// descendants.
+    ///
+    /// Mesos rescinds every offer when the weight of a role in use changes, but only the order of
+    /// these roles is affected.
     fn rescind_for_weight(&mut self, role: &Role) {
         let below = |root: &Role, other: &Role| other == root || root.is_ancestor_of(other);
         let in_use = self
@@ -334,7 +337,7 @@ impl Core {
         Ok(())
     }
 
-    /// What counts against a role's quota and would still count if all its offers came back.
+    /// A role's quota consumption, excluding its outstanding offers.
     fn in_use(&self, role: &Role) -> Amounts {
         let mut used = self.allocator.consumed(role);
         for (_, offer) in self.offers.iter() {
@@ -366,7 +369,7 @@ impl Core {
         )))
     }
 
-    /// What the cluster cannot keep at present.
+    /// Warnings about guarantees and limits that exceed the cluster's current resources.
     fn quota_warnings(&self, together: &BTreeMap<Role, Quota>, quota: &Quota) -> Vec<String> {
         let mut total = super::super::Tally::default();
         for agent in self.agents.values().filter(|a| a.is_allocatable()) {
@@ -398,7 +401,7 @@ impl Core {
         warnings
     }
 
-    /// Takes back what the role was offered beyond its limit, the oldest offers first.
+    /// Rescinds the role's offers, oldest first, until it is within its limit.
     fn rescind_beyond_limit(&mut self, role: &Role, limits: &Amounts) {
         let below = |other: &Role| other == role || role.is_ancestor_of(other);
         let numbers: Vec<u64> = self
@@ -419,8 +422,8 @@ impl Core {
         }
     }
 
-    /// Takes back from others what a guarantee needs and nothing free can give, the oldest offers
-    /// first (Mesos: `Master::QuotaHandler::rescindOffers`).
+    /// Rescinds other roles' offers, oldest first, to cover the part of a guarantee that free
+    /// resources cannot (Mesos: `Master::QuotaHandler::rescindOffers`).
     fn rescind_for_guarantee(&mut self, role: &Role, guarantees: &Amounts) {
         let consumed = self.allocator.consumed(role);
         let mut lacking: Amounts = guarantees
@@ -466,7 +469,7 @@ impl Core {
     }
 }
 
-/// What counts against a quota by being held.
+/// The unreserved, non-revocable scalars, which count against a quota while they are held.
 fn unreserved(resources: &Resources) -> impl Iterator<Item = (Name, Fixed)> {
     let plain = resources.filter(|_, lot| lot.reservations().is_empty() && !lot.is_revocable());
     let amounts: Vec<(Name, Fixed)> = plain.scalars().map(|(n, a)| (n.clone(), a)).collect();
@@ -481,7 +484,7 @@ fn take(lacking: &mut Amounts, there: &Resources) {
     }
 }
 
-/// `cpus 4, mem 1024 MiB`, or `nothing`.
+/// Formats amounts: `cpus 4, mem 1024 MiB`, or `none`.
 pub(in super::super) fn printed(amounts: &Amounts) -> String {
     if amounts.is_empty() {
         return "none".to_owned();

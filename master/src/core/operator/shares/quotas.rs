@@ -1,4 +1,5 @@
-//! Whether quotas go together: pure relations between a role, its ancestors and its descendants.
+//! Checks that quotas are consistent: pure relations between a role, its ancestors and its
+//! descendants.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,8 +46,8 @@ pub(super) enum QuotaFault {
     },
 }
 
-/// What each role needs of `name` because of guarantees: the larger of its own and the sum of its
-/// children's.
+/// Each role's effective guarantee of `name`, and the sum of its children's. The effective
+/// guarantee is the larger of its own and that sum.
 fn needs(quotas: &BTreeMap<Role, Quota>, name: &Name) -> BTreeMap<Role, (Fixed, Fixed)> {
     let mut needs: BTreeMap<Role, (Fixed, Fixed)> = BTreeMap::new();
     for role in quotas.keys() {
@@ -54,7 +55,7 @@ fn needs(quotas: &BTreeMap<Role, Quota>, name: &Name) -> BTreeMap<Role, (Fixed, 
             needs.entry(node).or_default();
         }
     }
-    // Deepest first, so that children are done when their parent's turn comes.
+    // Deepest first, so that children are processed before their parent.
     let mut order: Vec<Role> = needs.keys().cloned().collect();
     order.sort_by_key(|role| std::cmp::Reverse(role.path().count()));
     for role in order {
@@ -83,7 +84,7 @@ fn names(quotas: &BTreeMap<Role, Quota>) -> BTreeSet<&Name> {
         .collect()
 }
 
-/// Checks that all quotas go together.
+/// Checks that all quotas are consistent.
 pub(super) fn check(quotas: &BTreeMap<Role, Quota>) -> Result<(), QuotaFault> {
     for name in names(quotas) {
         let needs = needs(quotas, name);
@@ -127,7 +128,7 @@ pub(super) fn check(quotas: &BTreeMap<Role, Quota>) -> Result<(), QuotaFault> {
     Ok(())
 }
 
-/// What all guarantees add up to: the sum over the roles at the top.
+/// The total of all guarantees: the sum over the top-level roles.
 pub(super) fn promised(quotas: &BTreeMap<Role, Quota>) -> Amounts {
     let mut sums = Amounts::new();
     for name in names(quotas) {
@@ -180,7 +181,7 @@ mod tests {
             told.contains("guaranteed cpus 5 in total, more than the 4 of eng itself"),
             "{told}"
         );
-        // A parent that promises nothing of its own promises what its children are.
+        // A parent without a guarantee of its own is guaranteed the sum of its children's.
         assert_eq!(check(&quotas(&[("eng/a", 3, 0), ("eng/b", 2, 0)])), Ok(()));
     }
 

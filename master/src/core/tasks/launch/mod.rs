@@ -1,7 +1,7 @@
-//! LAUNCH and LAUNCH_GROUP: tasks start on what their offers have left.
+//! LAUNCH and LAUNCH_GROUP: launches tasks on the remaining resources of their offers.
 //!
-//! - `validate`: what a task must be like, and whether it fits into its offers.
-//! - `size`: how much may be described.
+//! - `validate`: task validation, including whether a task fits into its offers.
+//! - `size`: size limits for task descriptions.
 
 mod size;
 mod validate;
@@ -27,8 +27,10 @@ use size::{Parcel, Way};
 use validate::{Asked, Single, single, together};
 
 impl Core {
-    /// A framework that is not partition aware was told that its unreachable task is lost, so
-    /// the id is its to use again; the old run is killed when its agent is back.
+    /// Forgets an unreachable task of a framework that is not partition aware.
+    ///
+    /// The framework received `TASK_LOST` for it, so it may reuse the id. The old instance is
+    /// killed when its agent re-registers.
     fn give_up_lost(&mut self, id: &FrameworkId, task: &mesos::TaskId) {
         let Some(framework) = self.frameworks.get(id) else {
             return;
@@ -45,7 +47,7 @@ impl Core {
         }
     }
 
-    /// Starts what may be started on what is left of the pool.
+    /// Launches the valid tasks that fit into the remaining accepted resources.
     pub(in crate::core) fn launch(
         &mut self,
         id: &FrameworkId,
@@ -87,7 +89,8 @@ impl Core {
                 self.refuse_task(id, &pool.agent, info.task_id, end, &message);
                 continue;
             }
-            // Tasks are launched by the hundred and ask for the same: one bundle for all.
+            // Hundreds of tasks in one launch often request the same resources, so they share one
+            // bundle.
             if asked.resources == last {
                 asked.resources = last.clone();
             }
@@ -118,10 +121,10 @@ impl Core {
         self.send_launch(id, pool, launch);
     }
 
-    /// Starts all tasks of a group, or none.
+    /// Launches all tasks of a group, or none.
     ///
     /// # Errors
-    /// A sentence when there is no task that could be told of.
+    /// Fails if the group is empty, because there is then no task to send a status update for.
     pub(in crate::core) fn launch_group(
         &mut self,
         id: &FrameworkId,
@@ -211,7 +214,7 @@ impl Core {
         }
     }
 
-    /// Enters a task in the books; as it goes to its agent.
+    /// Records a task in the master's state, and returns the `TaskInfo` to send to its agent.
     fn enter_task(
         &mut self,
         id: &FrameworkId,
@@ -254,7 +257,7 @@ impl Core {
         agent.tasks.insert((id.clone(), task_id.clone()));
         let held = framework.held.entry(pool.role.clone()).or_default();
         held.allocated.add(&resources);
-        // The agent hands the role back when it registers with this task.
+        // The agent reports the role back when it registers with this task.
         for resource in &mut info.resources {
             resource.allocation_info = Some(mesos::resource::AllocationInfo {
                 role: Some(pool.role.as_str().to_owned()),
@@ -307,7 +310,7 @@ impl Core {
         Some(info)
     }
 
-    /// The bytes of description that an agent has not answered to.
+    /// The total size of the task descriptions that an agent has not responded to yet, in bytes.
     fn on_the_way(&self, agent: &AgentId) -> usize {
         let tasks = self.agents.get(agent).into_iter().flat_map(|a| &a.tasks);
         tasks
@@ -358,8 +361,11 @@ impl Core {
         framework.tell(&mut self.out, status);
     }
 
-    /// Whether a task lives under the id of one that is not launched. In Mesos its framework hears
-    /// TASK_ERROR then, and takes the living one for dead; with native semantics the call is rejected.
+    /// Rejects the call if a task that is not launched has the id of a live task, and returns
+    /// whether it did.
+    ///
+    /// This applies to native semantics only. In Mesos the framework receives `TASK_ERROR` instead,
+    /// and assumes that the live task has died.
     pub(in crate::core) fn refuse_namesake(
         &mut self,
         id: &FrameworkId,
@@ -399,8 +405,8 @@ impl Core {
 }
 
 impl Pool {
-    /// Takes what a task needs; what there was of it. Of shared volumes there may be no copy left,
-    /// and yet the task gets one.
+    /// Subtracts a task's resources, and returns the part that was available. A task gets a copy of
+    /// a shared volume even if none is left.
     pub(in crate::core) fn take(&mut self, resources: &Resources) -> Resources {
         let mut backed = resources.clone();
         for shortfall in self.rest.shortfalls(resources) {

@@ -1,4 +1,5 @@
-//! How much may be described: what one message cannot carry is refused before it starts.
+//! Size limits for descriptions: a task that does not fit into one message is rejected before
+//! launch.
 
 use std::collections::BTreeSet;
 
@@ -9,33 +10,37 @@ use prost::Message;
 use crate::core::agents::agent::Agent;
 use crate::core::frameworks::framework::Framework;
 
-/// What ids and the agent's part of a launch may take beside descriptions.
+/// The bytes reserved in a launch message for ids and the agent's fields, in addition to
+/// descriptions.
 const BESIDE: usize = 64 * 1024;
-/// One launch message carries about this; the tasks after it go in the next.
+/// The approximate size of one launch message. Further tasks go into the next message.
 const PARCEL_LEN: usize = 4 * 1024 * 1024;
-/// Descriptions that may be on their way to one agent: half of what may wait for it.
+/// The maximum size of the descriptions in transit to one agent: half of its outbound queue's
+/// limit.
 const WAY_LEN_MAX: usize = 64 * 1024 * 1024;
-/// Descriptions of all executors of one agent; there is as much room again for its tasks' names.
+/// The maximum size of all executor descriptions on one agent. It leaves as much space again for
+/// the agent's task names.
 const EXECUTORS_LEN_MAX: usize = CALL_LEN_MAX / 2;
-/// Executors that are shorter may be there by the thousand, and nobody counts.
+/// Executor descriptions below this size are not checked against the limit: thousands of them fit.
 const FEW: usize = 4 * 1024;
-/// A launch below this is small, and nobody counts what else is on its way.
+/// A launch below this size is not checked against the limit on bytes in transit.
 const SMALL: usize = 1024 * 1024;
 
-/// The largest description that this framework may give: its own goes with each launch.
+/// The maximum size of a task description for this framework, whose own description is sent with
+/// each launch.
 pub(super) fn room(framework: &Framework) -> usize {
     let own = framework.info.encoded_len() + BESIDE;
     TASK_LEN_MAX.min(MESSAGE_LEN_MAX.saturating_sub(own))
 }
 
-/// The length of a task as it goes to its agent, where each resource names its role.
+/// The size of a task as sent to its agent, where each resource includes its role.
 pub(super) fn of_task(info: &mesos::TaskInfo, role: &Role) -> usize {
     let executor = info.executor.as_ref().map_or(0, |e| e.resources.len());
     info.encoded_len() + (info.resources.len() + executor) * (role.as_str().len() + 8)
 }
 
-/// Whether an agent that got this executor too could still tell a master of all: it describes them
-/// when it registers. `Err` with how long that would be, and may be.
+/// Checks that an agent with this additional executor could still describe all its executors when
+/// it registers. The error holds the resulting size and the limit.
 pub(super) fn executors(agent: &Agent, new: &mesos::ExecutorInfo) -> Result<(), (usize, usize)> {
     let own = new.encoded_len();
     if own < FEW {
@@ -49,16 +54,16 @@ pub(super) fn executors(agent: &Agent, new: &mesos::ExecutorInfo) -> Result<(), 
     Ok(())
 }
 
-/// What is on its way to one agent.
+/// Counts the bytes of descriptions in transit to one agent.
 #[derive(Debug, Default)]
 pub(super) struct Way {
-    /// Of this call.
+    /// The bytes launched by this call.
     own: usize,
-    /// With what went before; counted once this call is not small.
+    /// The total including earlier calls. It is computed only once this call exceeds `SMALL`.
     all: Option<usize>,
 }
 
-/// Too much is on its way.
+/// Too many bytes of descriptions are in transit to the agent.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{len} bytes of task descriptions would be in transit to the agent, and the limit is \
@@ -70,8 +75,8 @@ pub(super) struct Full {
 }
 
 impl Way {
-    /// Takes a description of `len` bytes in; `sent` tells what the agent has not answered to,
-    /// with what this call launched before.
+    /// Adds a description of `len` bytes. `sent` returns the bytes that the agent has not responded
+    /// to, including this call's earlier launches.
     pub(super) fn take(&mut self, len: usize, sent: impl FnOnce() -> usize) -> Result<(), Full> {
         if self.own + len <= SMALL {
             self.own += len;
@@ -87,24 +92,24 @@ impl Way {
     }
 }
 
-/// Tasks that go to their agent together.
+/// Tasks that are sent to their agent in one message.
 #[derive(Debug, Default)]
 pub(super) struct Parcel {
     tasks: Vec<mesos::TaskInfo>,
     len: usize,
-    /// Executors that begin with it.
+    /// Executors that this batch starts.
     begun: BTreeSet<ExecutorId>,
-    /// Those that were there before.
+    /// Executors that were running before this batch.
     running: BTreeSet<ExecutorId>,
 }
 
 impl Parcel {
-    /// Whether a task of `len` bytes should rather go in the next one.
+    /// Whether a task of `len` bytes should go into the next batch.
     pub(super) fn is_full(&self, len: usize) -> bool {
         !self.tasks.is_empty() && self.len + len > PARCEL_LEN
     }
 
-    /// The next task shares this executor, which may be new.
+    /// Records the executor of the next task, which may be a new one.
     pub(super) fn runs_in(&mut self, executor: &ExecutorId, new: bool) {
         if new {
             self.begun.insert(executor.clone());

@@ -1,4 +1,4 @@
-//! What a task must be like to start, and whether its offers suffice.
+//! Validates tasks before launch, and checks that they fit into their offers.
 
 mod error;
 mod fields;
@@ -29,8 +29,8 @@ use crate::core::text::truncated;
 /// The longest task name, in bytes.
 const NAME_MAX: usize = 4096;
 
-/// The most tasks of one framework that are live or await an acknowledgement: ten times what one
-/// framework is known to run, and about 100 MB here.
+/// The maximum number of one framework's tasks that are live or await an acknowledgement: ten times
+/// the most that one framework is known to run, and about 100 MB of memory.
 const TASKS_MAX: usize = 100_000;
 
 /// Why a task was not launched.
@@ -157,7 +157,7 @@ pub(super) enum TaskGroupError {
     Ports(#[from] PublishPortsError),
 }
 
-/// A task that makes sense by itself, and what it asks for.
+/// A task that is valid by itself, with its requested resources.
 #[derive(Debug)]
 pub(super) struct Asked {
     pub(super) id: TaskId,
@@ -167,10 +167,10 @@ pub(super) struct Asked {
     pub(super) policy: Option<Box<TaskPolicy>>,
 }
 
-/// The executor that a task or group asks for; with its place in the books when it is new.
+/// The executor that a task or group specifies, with its new state entry if it is not running yet.
 pub(super) type Named = (ExecutorId, Option<Executor>);
 
-/// A task that may be launched by itself.
+/// A validated task of a LAUNCH, with its executor.
 #[derive(Debug)]
 pub(super) struct Single {
     pub(super) asked: Asked,
@@ -211,7 +211,7 @@ pub(super) fn single(
     Ok(Single { asked, executor })
 }
 
-/// Checks the tasks of a LAUNCH_GROUP; the sentence for all of them when one cannot be.
+/// Checks the tasks of a LAUNCH_GROUP. If one is invalid, the error message applies to all of them.
 pub(super) fn together(
     framework: &Framework,
     agent: &Agent,
@@ -247,7 +247,7 @@ pub(super) fn together(
         add_disjoint(&mut needed, &asked.resources.unshared()).map_err(group)?;
         all.push(asked);
     }
-    // Each task takes the executor along.
+    // Each task is sent with a copy of the executor's description.
     let own = executor.encoded_len();
     for asked in &mut all {
         asked.len += own;
@@ -258,7 +258,7 @@ pub(super) fn together(
     Ok((all, named))
 }
 
-/// What holds for tasks of groups alone.
+/// The checks that apply only to tasks in a group.
 fn in_group(executor: &mesos::ExecutorInfo, info: &mesos::TaskInfo) -> Result<(), TaskFault> {
     if let Some(own) = &info.executor {
         equivalence::compare(own, executor).map_err(TaskFault::OtherExecutor)?;
@@ -299,7 +299,7 @@ fn add_disjoint(needed: &mut Resources, more: &Resources) -> Result<(), TaskFaul
     Ok(())
 }
 
-/// Whether somebody says what runs: the command, or the image that it leaves that to.
+/// Whether a program is specified: by the command, or by the image if the command defers to it.
 fn names_program(
     command: Option<&mesos::CommandInfo>,
     container: Option<&mesos::ContainerInfo>,
@@ -322,7 +322,8 @@ fn is_default(executor: &mesos::ExecutorInfo) -> bool {
     executor.r#type() == mesos::executor_info::Type::Default
 }
 
-/// Checks an executor's description, against the one that runs where it does.
+/// Validates an executor's description, or compares it with that of the running executor with the
+/// same id.
 fn named(
     framework: &Framework,
     agent: &Agent,
@@ -389,7 +390,7 @@ fn named(
     Ok((key.1, Some(executor)))
 }
 
-/// A task that makes sense by itself; whether its offers suffice is not looked at.
+/// Validates a task by itself, without checking that it fits into its offers.
 fn validate(
     framework: &Framework,
     agent: &Agent,
@@ -439,7 +440,8 @@ fn short_enough(framework: &Framework, len: usize) -> Result<(), TaskFault> {
     Ok(())
 }
 
-/// Resources of one kind and of the role that the offers are for.
+/// Parses resources, which must be allocated to the offers' role and must not mix revocable and
+/// non-revocable amounts of one name.
 fn checked_resources(
     agent: &Agent,
     pool: &Pool,
@@ -473,7 +475,8 @@ fn checked_resources(
     Ok(resources)
 }
 
-/// Whether the pool holds what is needed: of what is not shared the sum, of shared volumes each.
+/// Checks that the accepted resources cover the sum of the unshared resources, and each task's
+/// shared volumes.
 fn fits<'a>(
     pool: &Pool,
     needed: &Resources,

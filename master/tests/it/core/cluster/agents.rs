@@ -1,4 +1,4 @@
-//! What agents do, and what they hear.
+//! Harness methods for the messages that agents send and receive.
 
 use std::collections::VecDeque;
 
@@ -32,7 +32,8 @@ impl Cluster {
         self.registers(register(hostname, has)).unwrap()
     }
 
-    /// Registers; `Err` with the reason when rejected, or closed without a word.
+    /// Registers an agent. Returns `Err` with the reason if it is rejected, or if its stream is
+    /// closed without a message.
     pub(crate) fn registers(&mut self, mut register: allot::Register) -> Result<Ag, String> {
         let conn = self.conn();
         self.step(Input::AgentOpened { conn });
@@ -97,7 +98,7 @@ impl Cluster {
         self.reports_late(ag, fw, id, state, state)
     }
 
-    /// The same while the task has already got to `latest`.
+    /// Like `reports`, for a task that has already reached `latest`.
     pub(crate) fn reports_late(
         &mut self,
         ag: &Ag,
@@ -130,7 +131,8 @@ impl Cluster {
         status
     }
 
-    /// The agent reports, the framework hears and acknowledges, the agent hears that.
+    /// Runs a whole status update: the agent reports it, the framework receives and acknowledges
+    /// it, and the agent receives the acknowledgement.
     pub(crate) fn goes(&mut self, ag: &Ag, fw: &Fw, id: &str, state: TaskState) {
         let sent = self.reports(ag, fw, id, state);
         let heard = self.status(fw);

@@ -1,4 +1,4 @@
-//! What frameworks do, and what they hear.
+//! Harness methods for the calls that frameworks send and the events that they receive.
 
 use std::collections::VecDeque;
 
@@ -27,7 +27,7 @@ impl Cluster {
         self.subscribe(info).unwrap()
     }
 
-    /// Subscribes; `Err` with the ERROR event's message when refused.
+    /// Subscribes. Returns `Err` with the message of the ERROR event if it is rejected.
     pub(crate) fn subscribe(&mut self, info: mesos::FrameworkInfo) -> Result<Fw, String> {
         let conn = self.conn();
         self.step(Input::FrameworkOpened { conn });
@@ -66,7 +66,8 @@ impl Cluster {
         }
     }
 
-    /// That SUBSCRIBE of that process arrives, over a new stream; nothing is heard yet.
+    /// Sends the SUBSCRIBE with this process and attempt number on a new stream, without reading
+    /// the response.
     pub(crate) fn attempts(
         &mut self,
         info: &mesos::FrameworkInfo,
@@ -86,7 +87,7 @@ impl Cluster {
         Fw { conn, id, info }
     }
 
-    /// The id that it hears first.
+    /// Reads the SUBSCRIBED event, and records the framework's id.
     pub(crate) fn subscribed(&mut self, fw: &mut Fw) {
         let event = self.hears_a(fw, event::Type::Subscribed);
         let id = event.subscribed.unwrap().framework_id;
@@ -94,7 +95,7 @@ impl Cluster {
         fw.info.id = Some(id);
     }
 
-    /// The framework's process starts anew and subscribes with its id.
+    /// Restarts the framework's process, which subscribes with its id.
     pub(crate) fn comes_back(&mut self, fw: &Fw) -> Fw {
         self.subscribe(fw.info.clone()).unwrap()
     }
@@ -240,7 +241,7 @@ impl Cluster {
         self.hears_a(fw, event::Type::Offers).offers.unwrap().offers
     }
 
-    /// A round, after which exactly this framework has exactly one new offer.
+    /// Runs a round, after which only this framework has a new offer, and exactly one.
     pub(crate) fn only_offer_to(&mut self, fw: &Fw) -> mesos::Offer {
         self.turn();
         let mut offers = self.offers(fw);
@@ -252,7 +253,7 @@ impl Cluster {
         offers.remove(0)
     }
 
-    /// Hears an update; the task, its state and the reason.
+    /// Receives an update, and returns its task, state and reason.
     pub(crate) fn update(&mut self, fw: &Fw) -> (String, TaskState, Option<Reason>) {
         let status = self.status(fw);
         let reason = status.reason.is_some().then(|| status.reason());

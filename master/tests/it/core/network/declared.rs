@@ -17,7 +17,7 @@ fn key(name: &str) -> String {
     format!("{name}.svc.zone")
 }
 
-/// It has the port `http`, 80, and the virtual IP 10.215.0.N.
+/// A service with the port `http`, 80, and the virtual IP 10.215.0.N.
 fn service(name: &str, vip: Option<u8>, endpoints: Vec<DeclaredEndpoint>) -> DeclaredService {
     DeclaredService {
         key: key(name),
@@ -77,7 +77,7 @@ impl Site {
         rows.filter(|row| row.id.starts_with(&prefix)).collect()
     }
 
-    /// Where a service's ready endpoints listen.
+    /// The addresses of a service's ready endpoints.
     fn backends_of(&self, name: &str) -> String {
         let rows = self.rows_of(name).into_iter().filter(|row| row.ready());
         let shown = rows.filter_map(|row| {

@@ -60,7 +60,7 @@ impl History {
                 s.end(&id);
                 self.serving.remove(&id);
             }
-            // It may end while its agent is away.
+            // The task may end while its agent is disconnected.
             (7 | 8, Some(id)) => {
                 s.end(&id);
                 self.serving.remove(&id);

@@ -17,7 +17,7 @@ fn lifecycle(sequence: u64, is_ready: bool) -> Option<Box<allot::LifecycleStatus
     }))
 }
 
-/// The answer to an implicit reconciliation has the address and this sequence number.
+/// Asserts that an implicit reconciliation reports the address and this sequence number.
 #[track_caller]
 fn reconciles_to(s: &mut Site, sequence: u64) {
     let fw = s.fws[0].clone();

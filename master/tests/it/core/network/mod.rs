@@ -1,4 +1,4 @@
-//! The endpoint table, as agents see it. `site` has the language, and `replica` an agent's copy.
+//! The endpoint table as agents see it. `site` has the harness, and `replica` an agent's copy.
 
 mod declared;
 mod drain;

@@ -18,7 +18,7 @@ pub(super) struct Rows {
 pub(super) struct Replica {
     pub(super) rows: Rows,
     pub(super) settings: NetworkSettings,
-    /// Every message so far.
+    /// Every message received so far.
     pub(super) heard: Vec<NetworkUpdate>,
     n_applied: usize,
     stale_peers: BTreeSet<String>,

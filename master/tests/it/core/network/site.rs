@@ -39,7 +39,7 @@ pub(super) struct Site {
     pub(super) nodes: Vec<Node>,
     pub(super) fws: Vec<Fw>,
     pub(super) runs: BTreeMap<String, Run>,
-    /// What frameworks heard.
+    /// The events that frameworks received.
     pub(super) told: Vec<Event>,
     n_launched: u8,
 }
@@ -137,7 +137,7 @@ impl Site {
         self.fws.len() - 1
     }
 
-    /// Lets time pass, and delivers what the master has sent by then.
+    /// Advances time, and delivers the messages that the master has sent by then.
     pub(super) fn pass(&mut self, time: Duration) {
         let alive = self.nodes.iter().filter(|node| node.is_connected);
         self.c
@@ -175,7 +175,8 @@ impl Site {
         &self.nodes[0].replica.rows
     }
 
-    /// Accepts an offer of a node with what `operation` makes of it. `Err` has a TASK_ERROR's message.
+    /// Accepts a node's offer with the operation that `operation` builds. `Err` holds the message
+    /// of a `TASK_ERROR`.
     pub(super) fn accept(
         &mut self,
         (fw, node): (usize, usize),

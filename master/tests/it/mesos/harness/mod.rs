@@ -83,7 +83,7 @@ fn compare(transports: &[Via], configure: fn(&mut Config), test: fn(&mut Cluster
     }
 }
 
-/// The events and messages that a test consumed, without what differs from run to run.
+/// The events and messages that a test consumed, without the values that differ between runs.
 #[derive(Clone, Default)]
 struct Transcript(Rc<RefCell<Vec<String>>>);
 

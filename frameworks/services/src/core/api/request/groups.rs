@@ -7,65 +7,65 @@ use super::query::{Embed, GroupEmbed, Query};
 use crate::core::answer::Answer;
 use crate::core::json;
 
-/// What is asked of a group; each is named by its path.
+/// A request for a group, which is named by its path.
 #[derive(Debug, Clone, PartialEq)]
 pub enum GroupRequest {
     /// `GET /v2/groups/{id}`
     Show {
-        /// Which group.
+        /// The group's path.
         id: String,
-        /// What of it.
+        /// The data to embed.
         embed: GroupEmbed,
     },
     /// `GET /v2/groups/{id}/apps`
     Apps {
-        /// Which group.
+        /// The group's path.
         id: String,
-        /// What to show beside the definitions.
+        /// The data to embed in the definitions.
         embed: Embed,
     },
     /// `GET /v2/groups/{id}/versions`
     Versions {
-        /// Which group.
+        /// The group's path.
         id: String,
     },
     /// `GET /v2/groups/{id}/versions/{version}`
     GetVersion {
-        /// Which group.
+        /// The group's path.
         id: String,
-        /// Which version.
+        /// The version.
         version: String,
     },
     /// `POST /v2/groups/{id}`
     Create {
-        /// Where the body's id counts from.
+        /// The base path for the body's id.
         id: String,
-        /// What it shall be.
+        /// The group's definition.
         body: Value,
         /// Override locks.
         force: bool,
     },
     /// `PUT /v2/groups/{id}`
     Put {
-        /// Where the body's id counts from.
+        /// The base path for the body's id.
         id: String,
-        /// What it shall become.
+        /// The group's new definition.
         body: Value,
         /// Override locks.
         force: bool,
     },
     /// `PATCH /v2/groups/{id}`
     Patch {
-        /// Which group.
+        /// The group's path.
         id: String,
-        /// Whether it enforces its role, and whether it is closed.
+        /// Whether the group enforces its role, and whether it is closed.
         body: Value,
         /// Override locks.
         force: bool,
     },
     /// `DELETE /v2/groups/{id}`
     Delete {
-        /// Which group.
+        /// The group's path.
         id: String,
         /// Override locks.
         force: bool,
@@ -73,7 +73,7 @@ pub enum GroupRequest {
 }
 
 impl GroupRequest {
-    /// Whether it changes anything.
+    /// Whether the request changes state.
     pub fn is_write(&self) -> bool {
         match self {
             Self::Create { .. } | Self::Put { .. } | Self::Delete { .. } | Self::Patch { .. } => {
@@ -87,7 +87,7 @@ impl GroupRequest {
     }
 }
 
-/// `None` when the method does not go with the path.
+/// Returns `None` if the path does not allow the method.
 pub(super) fn read(
     method: &str,
     rest: &[&str],
@@ -114,7 +114,7 @@ pub(super) fn read(
             body: json::read(body)?,
             force: force()?,
         },
-        // How an old client goes back; newer ones say it in the body.
+        // Old clients roll back this way. Newer ones put the version in the body.
         ("PUT", [group @ .., "versions", version]) => GroupRequest::Put {
             id: path_of(group),
             body: json!({ "version": version }),

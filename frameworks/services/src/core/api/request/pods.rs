@@ -6,7 +6,7 @@ use super::{KillHow, Query, Request, path_of};
 use crate::core::answer::Answer;
 use crate::core::json;
 
-/// What is asked of a pod, or of all.
+/// A request for one pod or for all pods.
 #[derive(Debug, Clone, PartialEq)]
 pub enum PodRequest {
     /// `GET /v2/pods`
@@ -25,7 +25,7 @@ pub enum PodRequest {
     Put {
         /// The whole definition.
         body: Value,
-        /// A pod that exists is an error.
+        /// An existing pod is an error.
         is_new: bool,
         /// Override locks.
         force: bool,
@@ -47,7 +47,7 @@ pub enum PodRequest {
 }
 
 impl PodRequest {
-    /// Whether it makes a deployment.
+    /// Whether the request starts a deployment.
     pub fn deploys(&self) -> bool {
         matches!(
             self,
@@ -55,13 +55,13 @@ impl PodRequest {
         )
     }
 
-    /// Whether it changes anything.
+    /// Whether the request changes state.
     pub fn is_write(&self) -> bool {
         self.deploys() || matches!(self, Self::KillOne(..) | Self::Kill(..))
     }
 }
 
-/// `None` when the method does not go with the path.
+/// Returns `None` if the path does not allow the method.
 pub(super) fn read(
     method: &str,
     rest: &[&str],

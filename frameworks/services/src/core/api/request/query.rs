@@ -1,24 +1,24 @@
-//! Query strings: what they hold, and what of it is understood.
+//! Query strings and the supported parameters.
 
 use allotment_types::text::percent_decode;
 
 use super::KillHow;
 use crate::core::answer::Answer;
 
-/// What to show beside definitions.
+/// The data to embed in app definitions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Embed {
     /// Tasks.
     pub tasks: bool,
     /// The latest failure.
     pub last_failure: bool,
-    /// What starting tasks wait for.
+    /// Readiness results, including what starting tasks wait for.
     pub readiness: bool,
     /// Counts and lifetimes of tasks, by their versions.
     pub task_stats: bool,
 }
 
-/// What to show of a group.
+/// The data to embed in a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GroupEmbed {
     /// Its apps.
@@ -27,7 +27,7 @@ pub struct GroupEmbed {
     pub groups: bool,
     /// Its pods.
     pub pods: bool,
-    /// What to show beside the definitions of apps.
+    /// The data to embed in the definitions of its apps.
     pub app: Embed,
 }
 
@@ -42,12 +42,12 @@ impl Default for GroupEmbed {
     }
 }
 
-/// A query string, taken apart.
+/// A parsed query string.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Query(Vec<(String, String)>);
 
 impl Query {
-    /// Takes `a=b&c=d` apart; what is malformed is kept as it stands.
+    /// Parses `a=b&c=d`. Malformed escapes are kept unchanged.
     pub fn parse(text: &str) -> Self {
         let decode = |part: &str| {
             let spaced = part.replace('+', " ");
@@ -109,7 +109,7 @@ impl Query {
         embed
     }
 
-    /// What to show of a group: everything in it unless something is named.
+    /// The data to embed in a group: all of its contents, unless the query selects some.
     pub(super) fn group_embed(&self) -> GroupEmbed {
         let named: Vec<&str> = self.all("embed").collect();
         if named.is_empty() {

@@ -1,4 +1,4 @@
-//! `GET /v2/why`: every app that waits, fails or is not healthy, each in two sentences.
+//! `GET /v2/why`: every app that is waiting, failing or unhealthy, each explained in two sentences.
 
 use std::time::Duration;
 
@@ -11,35 +11,35 @@ use crate::core::answer::Answer;
 use crate::core::instance::{Goal, Task};
 use crate::core::{AppState, Core, Link};
 
-/// An app that came back counts as failing for at least this long.
+/// An app that was restarted after a crash counts as failing for at least this long.
 const DOUBTED_FOR: Duration = Duration::from_secs(60);
 
-/// Ends that lie further apart, launch delays aside, are not in a row.
+/// Crashes that are further apart than this, excluding launch delays, are not consecutive.
 const ROW_GAP_MAX: Duration = Duration::from_secs(600);
 
 /// An app that was rolled back works, so it needs attention only for a while.
 const ROLLBACK_SHOWN_FOR: Duration = Duration::from_secs(3600);
 
-/// One request holds apps against agents this often at most, which takes some milliseconds. Apps
-/// whose turn did not come keep the sentences that they had.
+/// The maximum number of app-to-agent comparisons per request, which take a few milliseconds. The
+/// remaining apps keep their previous explanations.
 const COMPARISONS_MAX: usize = 10_000;
 
-/// Tasks of one configuration that ended unasked, one after the other.
+/// Consecutive unexpected terminations of tasks with one configuration.
 #[derive(Debug, Clone)]
 pub(in crate::core) struct Crashes {
     count: u32,
     since: Timestamp,
-    /// Until when the app counts as failing.
+    /// The app counts as failing until this time.
     until: Timestamp,
     task: TaskId,
     how: String,
 }
 
 impl AppState {
-    /// A task ended that should have run on.
+    /// Records the termination of a task that should have kept running.
     pub(in crate::core) fn on_crash(&mut self, now: Timestamp, task: &Task, update: &Update) {
         let before = self.crashes.take().filter(|c| now < c.until + ROW_GAP_MAX);
-        // What dies every few minutes is failing in between too.
+        // An app that crashes every few minutes also counts as failing in between.
         let lived = before
             .as_ref()
             .map_or(Duration::ZERO, |_| now.since(task.staged_at));
@@ -74,7 +74,7 @@ pub(in crate::core) fn how(update: &Update) -> String {
     }
 }
 
-/// What is wrong with an app.
+/// An app's current problem.
 struct Trouble {
     state: &'static str,
     since: Timestamp,
@@ -122,7 +122,7 @@ impl Core {
         Answer::named("attention", Value::Array(entries.collect()))
     }
 
-    /// Holds waiting apps against the agents, those first for which that is longest ago.
+    /// Compares waiting apps with the agents, least recently checked first.
     fn look_for_room(&mut self, now: Timestamp) {
         let waiting = self
             .apps
@@ -142,7 +142,8 @@ impl Core {
         }
     }
 
-    /// The two sentences for any app; `no_room` is why it fits no agent, if it does not.
+    /// The two-sentence explanation for any app. `no_room` is the reason why it fits no agent, if
+    /// that is the case.
     pub(super) fn brief(&self, now: Timestamp, state: &AppState, no_room: Option<Brief>) -> Brief {
         if let Some(trouble) = self.trouble(now, state, no_room) {
             return trouble.brief;

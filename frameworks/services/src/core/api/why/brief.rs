@@ -1,4 +1,4 @@
-//! A cause in one sentence and the next step in another: what a list has room for.
+//! A short explanation for lists: one sentence for the cause, and one for the next step.
 
 use allotment_types::{Fixed, Name, Value as Amount};
 
@@ -6,10 +6,10 @@ use super::{AgentRoom, Lack};
 use crate::core::app::App;
 use crate::core::constraint::{Operator, Peers};
 
-/// Characters of a headline: one line of a page.
+/// The maximum length of a headline in characters: one line in the web UI.
 const HEADLINE_LEN_MAX: usize = 120;
 
-/// Why something is as it is, and what to do.
+/// A cause and the recommended next step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::core) struct Brief {
     pub(super) headline: String,
@@ -32,12 +32,12 @@ impl Brief {
         }
     }
 
-    /// Nothing is known to stand in the way.
+    /// No obstacle is known.
     pub(super) fn awaits_offer() -> Self {
         Self::new("waiting for an offer", "wait a moment")
     }
 
-    /// No agent is large enough; `lack` is what the nearest lacks.
+    /// No agent is large enough. The shortfall is that of the nearest agent.
     pub(super) fn too_large(lack: &Lack, next: &str) -> Self {
         let (asked, held) = lack.amounts();
         if lack.is_ports_alone() {
@@ -88,7 +88,7 @@ impl Brief {
 }
 
 impl Lack {
-    /// What is asked of the resources that lack, and what there is of them.
+    /// The requested and the available amounts of the missing resources.
     fn amounts(&self) -> (String, String) {
         let none = Amount::Scalar(Fixed::ZERO);
         let (asked, held): (Vec<_>, Vec<_>) = self
@@ -130,7 +130,7 @@ fn size(mib: Fixed) -> String {
     format!("{} GiB", (mib.as_f64() * 10.0 / 1024.0).floor() / 10.0)
 }
 
-/// One line that begins with a capital and ends with a full stop.
+/// Formats one line that begins with a capital and ends with a full stop.
 fn sentence(text: &str) -> String {
     let line = text.lines().next().unwrap_or_default();
     let mut rest = line.trim_end_matches('.').chars();

@@ -1,6 +1,6 @@
-//! From a user's JSON to what a group shall become.
+//! Parses a user's JSON into the desired state of a group.
 //!
-//! As in Marathon, a list that is given replaces what there was, and one that is left out leaves it.
+//! As in Marathon, a given list replaces the existing one, and an omitted list keeps it.
 
 use std::collections::BTreeMap;
 
@@ -15,33 +15,33 @@ use crate::core::parse;
 
 pub(super) const TOP_LEVEL_ONLY: &str = "enforceRole can only be set for top-level groups";
 
-/// Reads an app or a pod.
+/// Parses an app or a pod.
 type Reader = fn(&Value, Option<&AppId>, &Role) -> Result<(App, Vec<Warning>), Answer>;
 
-/// What is given of one group.
+/// The fields that a request sets for one group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Given {
     pub(super) dependencies: Option<Vec<String>>,
-    /// Apps of it that are not named go away.
+    /// `apps` was given, so the group's unlisted apps are deleted.
     pub(super) has_apps: bool,
-    /// Groups of it that are not named go away.
+    /// `groups` was given, so unlisted subgroups are deleted.
     pub(super) has_groups: bool,
     pub(super) enforce_role: Option<bool>,
     pub(super) closed: Option<bool>,
 }
 
-/// What a group and those in it shall become.
+/// The desired state of a group and its subgroups.
 #[derive(Debug, Default)]
 pub(super) struct Update {
     pub(super) groups: BTreeMap<GroupId, Given>,
-    /// Each with where it stands in the body.
+    /// The apps, each with its path in the request body.
     pub(super) apps: BTreeMap<AppId, (String, App)>,
     pub(super) warnings: Vec<Warning>,
 }
 
 impl Update {
-    /// Whether something below the group that is changed stays as it is: it
-    /// is named nowhere. A pod goes only with its group: Marathon's lists do not hold pods.
+    /// Whether an unlisted app below the changed group is kept. A pod is deleted only with its
+    /// group, because Marathon's lists do not contain pods.
     pub(super) fn keeps(&self, app: &App) -> bool {
         let group = &app.id.group();
         let mut around = group.and_above();
@@ -56,7 +56,7 @@ impl Update {
     }
 }
 
-/// Reads what the group `id` shall become.
+/// Parses the desired state of the group `id`.
 ///
 /// # Errors
 /// 422 with every problem and its path.
@@ -82,7 +82,8 @@ fn read_group(
         return Ok(());
     };
     f.any("id");
-    // Only answers carry it here: what goes back to a version has nothing else.
+    // Here `version` only comes from a response that was sent back. A rollback request has no other
+    // fields.
     f.any("version");
 
     f.unsupported(
@@ -158,7 +159,7 @@ fn read_group(
     Ok(())
 }
 
-/// The path that something depends on.
+/// Resolves the path of a dependency.
 pub(in crate::core) fn dependency(base: &str, text: &str) -> Result<String, AppPathError> {
     let path = resolve(base, text);
     GroupId::parse(&path).map(|id| id.as_str().to_owned())
@@ -186,7 +187,7 @@ fn read_app(
     role: &Role,
     reader: Reader,
 ) -> Result<(App, Vec<Warning>), Answer> {
-    // Answers have a pod's status, with the definition in it.
+    // Responses contain a pod's status, with the definition inside it.
     let value = value
         .get("spec")
         .filter(|spec| spec.get("containers").is_some())

@@ -1,4 +1,5 @@
-//! Groups as they were: what their apps were then, as far as all of these are still known.
+//! Earlier versions of groups, rebuilt from their apps' versions as long as all of those are still
+//! stored.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,7 @@ use crate::core::id::{AppId, GroupId, Version};
 use crate::core::request::GroupEmbed;
 
 impl Core {
-    /// The versions at which something in a group changed, from the first that is whole.
+    /// The versions at which something in a group changed, starting at the oldest complete one.
     fn known_versions(&self, id: &GroupId) -> BTreeSet<Version> {
         let group = self.groups.get(id);
         let since = group.map(|group| group.since).unwrap_or_default();
@@ -32,7 +33,7 @@ impl Core {
         Ok(Answer::ok(serde_json::json!(newest_first)))
     }
 
-    /// What the apps of a group were at a version.
+    /// The definitions of a group's apps at a version.
     fn apps_at(&self, id: &GroupId, at: Version) -> impl Iterator<Item = (&AppId, Option<&App>)> {
         self.apps_below(id).map(move |app| {
             let versions = self.history.get(app);
@@ -74,7 +75,8 @@ impl Core {
         Ok(Answer::ok(self.tree(&id, apps, GroupEmbed::default())))
     }
 
-    /// Every app as it was; those that came later go away.
+    /// Restores every app to its definition at that version, and deletes those that were created
+    /// later.
     pub(super) fn plan_rollback(&self, id: &GroupId, version: &Value) -> Result<Plan, Answer> {
         let text = version.as_str().unwrap_or_default();
         let at = self.known_version(id, text);

@@ -9,7 +9,7 @@ use crate::core::answer::Answer;
 use crate::core::id::{AppId, GroupId, Version};
 use crate::core::request::{Embed, GroupEmbed};
 
-/// One group while its tree is put together.
+/// One group while its tree is being built.
 #[derive(Debug, Default)]
 struct Branch {
     apps: Vec<Value>,
@@ -33,7 +33,7 @@ impl Core {
         Ok(Answer::ok(self.tree(&id, apps, embed)))
     }
 
-    /// The apps of a group and of those in it, in one list.
+    /// The apps of a group and its subgroups, in one list.
     pub(super) fn apps_of_group(&self, id: &str, embed: Embed) -> Result<Answer, Answer> {
         let id = self.existing_group(id)?;
         let states = self.apps_below(&id).filter_map(|app| self.apps.get(app));
@@ -43,7 +43,7 @@ impl Core {
         Ok(Answer::ok(Value::Array(apps.collect())))
     }
 
-    /// A group with what is in it.
+    /// A group with its contents.
     pub(super) fn tree(
         &self,
         top: &GroupId,
@@ -75,7 +75,7 @@ impl Core {
                 branches.entry(around).or_default();
             }
         }
-        // A path sorts after those that it begins with, so the last one has nothing open in it.
+        // A path sorts after its prefixes, so the last one has no unfinished subgroup.
         while let Some((id, mut branch)) = branches.pop_last() {
             let own = self.groups.get(&id);
             if let Some(own) = own {
@@ -90,7 +90,7 @@ impl Core {
                 json!(dependencies.unwrap_or_default()),
             );
             map.insert("version".to_owned(), json!(branch.version));
-            // Older clients fail at it, so it is left out where it says nothing.
+            // Older clients fail on this field, so it is omitted when it is false.
             if own.is_some_and(|own| own.enforce_role) {
                 map.insert("enforceRole".to_owned(), json!(true));
             }

@@ -1,4 +1,4 @@
-//! Changes of whole groups: each becomes one change of apps, so that all happens or nothing.
+//! Changes of whole groups. Each becomes one atomic change of apps.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::core::id::{AppId, GroupId, Version, resolve};
 use crate::core::parse::INSTANCES_MAX;
 use crate::core::request::GroupRequest;
 
-/// What a change of groups comes to.
+/// The app and group changes that a group request results in.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) targets: Vec<(AppId, Target)>,
@@ -196,8 +196,8 @@ impl Core {
         })
     }
 
-    /// Whether a body is an answer that was changed and is sent back: it carries the version that the
-    /// group has now, and not one to go back to. A new group has none to go back to either.
+    /// Whether a body is an edited response that is being sent back, and not a rollback: it has the
+    /// group's current version. A new group has no version to roll back to either.
     fn is_answer(&self, id: &GroupId, body: &Value, version: &Value) -> bool {
         let states = self.apps_below(id).filter_map(|app| self.apps.get(app));
         let newest = states.map(|state| state.spec.version).max();
@@ -289,7 +289,7 @@ impl Core {
         Ok(plan)
     }
 
-    /// Apps and groups share one tree: nothing may lie below an app.
+    /// Apps and groups share one tree: nothing may be below an app.
     fn check_tree(&self, update: &Update) -> Result<(), Answer> {
         let stays = |app: &AppId| {
             self.apps
@@ -327,7 +327,7 @@ impl Core {
     }
 }
 
-/// What is said where an app and a group, or two apps, stand in each other's way.
+/// The error message for a path conflict between an app and a group, or between two apps.
 pub(in crate::core) fn clash(id: &str, other: &str) -> String {
     format!(
         "groups and applications may not have the same identifier, and an application cannot \
@@ -335,7 +335,7 @@ pub(in crate::core) fn clash(id: &str, other: &str) -> String {
     )
 }
 
-/// Which group is meant: the body's id counts from the one in the path.
+/// The group that a request addresses: the body's id, resolved against the URL's path.
 fn meant(path: &str, body: &Value) -> Result<GroupId, Answer> {
     let id = body.get("id").and_then(Value::as_str).unwrap_or_default();
     GroupId::parse(&resolve(path, id)).map_err(|error| Answer::invalid("/id", error.to_string()))

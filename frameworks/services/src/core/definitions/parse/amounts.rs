@@ -7,7 +7,7 @@ use crate::core::amounts::{Amounts, Limit, Limits};
 use crate::core::answer::Problems;
 use crate::core::json::Fields;
 
-/// The amounts at `key`, if it is there.
+/// The amounts at `key`, if it is present.
 pub(super) fn read(
     f: &mut Fields<'_>,
     key: &'static str,
@@ -27,7 +27,7 @@ pub(super) fn read(
     Some(amounts)
 }
 
-/// The limits of what asks for `cpus` and `mem`.
+/// The limits of a container that requests `cpus` and `mem`.
 pub(super) fn limits(f: &mut Fields<'_>, cpus: Fixed, mem: Fixed, p: &mut Problems) -> Limits {
     let mut limits = Limits::new();
     let Some(mut f) = f.inner("resourceLimits", p) else {

@@ -1,4 +1,5 @@
-//! `healthChecks`: HTTP and TCP, asked by this framework; COMMAND and MESOS_…, asked by agents.
+//! `healthChecks`. This framework performs HTTP and TCP checks, and agents perform COMMAND and
+//! MESOS_… checks.
 
 use serde_json::Value;
 
@@ -85,7 +86,7 @@ fn read_check(i: usize, value: &Value, n_ports: usize, p: &mut Problems) -> Opti
         .has_path()
         .then(|| path(&mut c, p).unwrap_or_else(|| "/".to_owned()));
     if path.is_none() && c.any("path").is_some() {
-        // Many definitions carry "/" along with TCP; Marathon takes no notice of it.
+        // Many definitions have the path "/" in a TCP check, and Marathon ignores it.
         p.ignored(
             c.at("path"),
             "is ignored, because only HTTP health checks have a path",
@@ -161,7 +162,7 @@ fn command(c: &mut Fields<'_>, protocol: CheckProtocol, p: &mut Problems) -> Opt
     Some(CheckCommand { value, argv })
 }
 
-/// The path of a check over HTTP; as in Marathon its first slash may be left out.
+/// The path of an HTTP check. As in Marathon, the leading slash is optional.
 pub(super) fn path(f: &mut Fields<'_>, p: &mut Problems) -> Option<String> {
     let path = f.text("path", p)?;
     if path.chars().any(|c| c.is_whitespace() || c.is_control()) {

@@ -14,8 +14,8 @@ use crate::core::container::{
 use crate::core::json::{Fields, is_empty, says_nothing};
 use crate::core::secret::{self, Secret, Variable};
 
-/// What an instance runs in, and its network. Old definitions say by `ports` how many ports there are:
-/// `n_ports`.
+/// Parses an instance's container and network. `n_ports` is the number of ports that old
+/// definitions give in `ports`.
 pub(super) fn read(
     f: &mut Fields<'_>,
     n_ports: usize,
@@ -40,7 +40,7 @@ pub(super) fn read(
     }
     container.port_mappings = port_mappings;
     parameters::check(&container, &network, p);
-    // One that is only named runs as if there were none.
+    // A container with only a type is equivalent to none.
     let says = container != Container::empty(container.engine);
     (says.then_some(container), network)
 }
@@ -61,7 +61,7 @@ fn engine(f: &mut Fields<'_>, has_image: bool, p: &mut Problems) -> Engine {
     }
 }
 
-/// What only one of the two kinds of containers has.
+/// Checks the fields that only one of the two container types supports.
 fn check_engine(container: &mut Container, p: &mut Problems) {
     let is_mesos = container.engine == Engine::Mesos;
     let Some(docker) = &mut container.docker else {
@@ -186,7 +186,7 @@ fn goes_up(path: &str) -> bool {
     path.split('/').any(|part| part == "..")
 }
 
-/// Where a container finds a volume.
+/// A volume's path in the container.
 pub(super) fn path_inside(f: &mut Fields<'_>, key: &'static str, p: &mut Problems) -> String {
     let path = f.text(key, p).unwrap_or_default();
     if path.trim_matches('/').is_empty() || goes_up(&path) {
@@ -338,7 +338,7 @@ fn mode(f: &mut Fields<'_>, p: &mut Problems) -> Mode {
     }
 }
 
-/// `secrets`: what container and environment use, and where it is kept.
+/// `secrets`: the sources of the secrets that the container and the environment use.
 pub(super) fn secrets(
     f: &mut Fields<'_>,
     container: Option<&Container>,

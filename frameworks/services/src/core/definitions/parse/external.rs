@@ -5,7 +5,7 @@ use crate::core::answer::Problems;
 use crate::core::container::{Container, External, Mode, Volume};
 use crate::core::json::Fields;
 
-/// Agents number them by one digit.
+/// Agents number external volumes with a single digit.
 const VOLUMES_MAX: usize = 10;
 
 const DRIVER: &str = "dvdi/driver";
@@ -37,8 +37,8 @@ pub(super) fn read(mut f: Fields<'_>, p: &mut Problems) -> Option<External> {
     Some(external)
 }
 
-/// Makes external volumes of Docker's own words for them: the parameter `volume-driver`, and volumes
-/// with a name in the place of a path.
+/// Converts Docker's notation to external volumes: the parameter `volume-driver`, and volumes with
+/// a name instead of a path.
 pub(super) fn translate(container: &mut Container) {
     let Some(docker) = &mut container.docker else {
         return;
@@ -75,7 +75,7 @@ pub(super) fn translate(container: &mut Container) {
         } = volume.clone()
             && !host_path.starts_with('/')
         {
-            // Docker has no rule against a second user.
+            // Docker does not make such volumes exclusive.
             let external = External {
                 name: host_path,
                 provider: "dvdi".to_owned(),
@@ -92,7 +92,7 @@ pub(super) fn translate(container: &mut Container) {
     }
 }
 
-/// Refuses what no agent could be told.
+/// Rejects external volumes that cannot be passed to an agent.
 pub(super) fn check(container: &Container, p: &mut Problems) {
     let mut n = 0;
     for (i, volume) in container.volumes.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! `fetch` and its elder twin `uris`: files to bring into the sandbox.
+//! `fetch` and its older equivalent `uris`: files to fetch into the sandbox.
 
 use crate::core::answer::Problems;
 use crate::core::app::Fetch;
@@ -11,7 +11,8 @@ pub(super) fn read(f: &mut Fields<'_>, p: &mut Problems) -> Vec<Fetch> {
         .and_then(|list| list.as_array())
         .filter(|list| !list.is_empty());
     if let (Some(given), Some(list)) = (&uris, list) {
-        // Answers of Marathon before 1.5 say the same in both, and people saved these.
+        // Responses of Marathon before 1.5 list the same files in both, and users have saved such
+        // responses.
         let fetched = |uri: &String| list.iter().any(|file| file["uri"] == uri.as_str());
         if given.len() != list.len() || !given.iter().all(fetched) {
             p.rule(
@@ -37,7 +38,7 @@ pub(super) fn read(f: &mut Fields<'_>, p: &mut Problems) -> Vec<Fetch> {
     files
 }
 
-/// A list of files, each with how it is brought.
+/// A list of files with their fetch options.
 pub(super) fn files(f: &mut Fields<'_>, key: &'static str, p: &mut Problems) -> Vec<Fetch> {
     let files = f.each(key, p, |f, p| {
         let Some(uri) = f.text("uri", p) else {

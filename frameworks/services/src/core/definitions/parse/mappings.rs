@@ -10,13 +10,14 @@ use crate::core::answer::Problems;
 use crate::core::container::{Network, NetworkMode, PortMapping};
 use crate::core::json::Fields;
 
-/// Where the mappings of one definition stand: beside `docker`, or until Marathon 1.5 in it.
+/// The two locations of port mappings in a definition: next to `docker`, or inside it before
+/// Marathon 1.5.
 const PLACES: [&str; 2] = ["/container/portMappings", "/container/docker/portMappings"];
 
-/// The mappings of a container; `None` on the host's network, where nothing is mapped.
+/// The mappings of a container, or `None` on the host's network, where nothing is mapped.
 ///
-/// `discovered` are those that `ipAddress` names. Old definitions say by `ports` how many there are at
-/// least: `n_ports`.
+/// `discovered` are those that `ipAddress` names. `n_ports` is the minimum number of ports, which
+/// old definitions give in `ports`.
 pub(super) fn read<'a>(
     container: Option<&mut Fields<'a>>,
     docker: Option<&mut Fields<'a>>,
@@ -103,7 +104,7 @@ fn mapping(inner: &mut Fields<'_>, p: &mut Problems) -> PortMapping {
     }
 }
 
-/// What `ipAddress.discovery.ports` names: ports of the instance's own address.
+/// Parses `ipAddress.discovery.ports`: ports on the instance's own address.
 pub(super) fn discovered(at: &str, list: &[Value], p: &mut Problems) -> Vec<PortMapping> {
     let read = |inner: &mut Fields<'_>, p: &mut Problems| PortMapping {
         container_port: port(inner, "number", p).unwrap_or(0),

@@ -1,4 +1,4 @@
-//! `networks`, and what said it before Marathon 1.5: `ipAddress` and `container.docker.network`.
+//! `networks`, and its equivalents before Marathon 1.5: `ipAddress` and `container.docker.network`.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +11,10 @@ use crate::core::container::{Network, NetworkMode, PortMapping};
 use crate::core::container_info::BRIDGE;
 use crate::core::json::{Fields, is_empty};
 
-/// Mesos' name for a bridge, where it was the operator's to make one.
+/// Mesos' name for the bridge network, which operators had to create there.
 const MESOS_BRIDGE: &str = "mesos-bridge";
 
-/// What a definition says of networks.
+/// The network settings of a definition.
 pub(super) struct Given {
     /// One network.
     pub(super) network: Network,
@@ -22,7 +22,7 @@ pub(super) struct Given {
     pub(super) ports: Option<Vec<PortMapping>>,
 }
 
-/// What `ipAddress` says.
+/// The contents of `ipAddress`.
 #[derive(Default)]
 struct IpAddress {
     name: Option<String>,
@@ -39,7 +39,7 @@ pub(super) fn read(
     let network = read_networks(f, p);
     let ip_address = ip_address(f, p);
     let word = docker.as_mut().and_then(|docker| docker.text("network", p));
-    // Docker users named their network by an option.
+    // Docker users named their network with an option.
     let named = docker.as_mut().and_then(|docker| option_net(docker));
     let older = older(word.as_deref(), ip_address.as_ref(), named, p);
     if let (Some(network), Some(older)) = (&network, &older)
@@ -57,10 +57,10 @@ pub(super) fn read(
     }
 }
 
-/// Whether a definition wants a network of its own.
+/// Whether a definition requests its own network.
 pub(super) fn is_own(definition: &Map<String, Value>) -> bool {
     let whole = Value::Object(definition.clone());
-    // What is wrong with it is told when it is read for good.
+    // Errors are reported later, when the whole definition is parsed.
     let p = &mut Problems::default();
     let Some(mut fields) = Fields::of("", &whole, p) else {
         return false;
@@ -126,8 +126,8 @@ pub(super) fn read_networks(f: &mut Fields<'_>, p: &mut Problems) -> Option<Netw
     networks.into_iter().next()
 }
 
-/// A network by its name. Marathon wants to be told which one those mean that name none; here that is
-/// the bridge that every agent has.
+/// The network with this name. Marathon needs a configured default for definitions that name none.
+/// Here that is the bridge that every agent has.
 fn called(name: Option<String>) -> Network {
     match name.as_deref() {
         Some("host") => Network::of(NetworkMode::Host, None),
@@ -167,7 +167,7 @@ fn option_net(docker: &mut Fields<'_>) -> Option<String> {
     Some(net?["value"].as_str()?.to_owned())
 }
 
-/// The older words in the newer, as Marathon translates them.
+/// Translates the older fields to a network, as Marathon does.
 fn older(
     docker: Option<&str>,
     ip: Option<&IpAddress>,

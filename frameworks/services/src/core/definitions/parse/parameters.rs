@@ -1,5 +1,5 @@
-//! `container.docker.parameters`: checked with the agents' own parser, so that what no agent would
-//! start is rejected at submission.
+//! `container.docker.parameters`, checked with the agents' own parser, so that options that no
+//! agent would accept are rejected at submission.
 
 use allotment_images::run_options::{Ignored, RunOptions, VOLUMES_MAX};
 

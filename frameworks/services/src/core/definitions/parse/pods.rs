@@ -1,4 +1,4 @@
-//! A pod's definition, read into the [`App`] that stands for all its containers.
+//! Parses a pod's definition into the [`App`] that represents all its containers.
 
 mod containers;
 mod rules;
@@ -118,7 +118,7 @@ pub(super) fn read(
         port_definitions,
         readiness_checks: Vec::new(),
         residency: None,
-        // Its numbers are host ports, and it has no service ports.
+        // A pod's port numbers are host ports, and it has no service ports.
         require_ports: true,
         resource_limits: BTreeMap::new(),
         role: super::read_role(&mut f, id.as_ref(), role, p),
@@ -241,7 +241,7 @@ fn definition(mapping: PortMapping) -> PortDefinition {
     }
 }
 
-/// A container's health check in the words of apps; `ports` are those of the whole pod.
+/// Converts a container's health check to an app's. `ports` are those of the whole pod.
 fn health_check(check: &Check, ports: &[PortMapping]) -> HealthCheck {
     let (protocol, at, command) = match &check.question {
         Question::Http(at) if at.scheme.as_deref() == Some("HTTPS") => {

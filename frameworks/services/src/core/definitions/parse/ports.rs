@@ -1,4 +1,4 @@
-//! `ports` and `portDefinitions`: twins of which one is given, or both alike.
+//! `ports` and `portDefinitions`. Either one is given, or both with the same ports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,10 +9,10 @@ use crate::core::answer::Problems;
 use crate::core::app::PortDefinition;
 use crate::core::json::Fields;
 
-/// The most ports of one instance.
+/// The maximum number of ports of one instance.
 pub(super) const PORTS_MAX: usize = 1000;
 
-/// What an app on the host's network has that says nothing of ports.
+/// The default ports of an app on the host's network.
 pub(super) fn default() -> Vec<PortDefinition> {
     vec![plain(0, Some("default"))]
 }
@@ -103,7 +103,7 @@ fn read_port(i: usize, value: &Value, p: &mut Problems) -> Option<PortDefinition
     Some(definition)
 }
 
-/// The protocol of a port, TCP unless it says another.
+/// The protocol of a port. The default is TCP.
 pub(super) fn protocol(f: &mut Fields<'_>, p: &mut Problems) -> String {
     let protocol = f.text("protocol", p).unwrap_or_else(|| "tcp".to_owned());
     if !matches!(protocol.as_str(), "tcp" | "udp" | "udp,tcp" | "tcp,udp") {

@@ -8,7 +8,7 @@ use crate::core::json::Fields;
 /// The ports that a check may name.
 #[derive(Clone, Copy)]
 pub(super) enum Ports<'a> {
-    /// An app's, by how many there are.
+    /// An app's ports, given by their number.
     Counted(usize),
     /// A container's endpoints.
     Named(&'a [&'a str]),

@@ -5,7 +5,7 @@ use crate::core::answer::Problems;
 use crate::core::app::ReadinessCheck;
 use crate::core::json::Fields;
 
-/// Reads them for an app whose ports have these names.
+/// Parses the readiness checks of an app whose ports have these names.
 pub(super) fn read(f: &mut Fields<'_>, names: &[&str], p: &mut Problems) -> Vec<ReadinessCheck> {
     let given = f.list("readinessChecks", p).into_iter().flatten();
     let mut checks = Vec::new();

@@ -1,4 +1,4 @@
-//! What a task is started with: `cmd` or `args`, `env`, `user`, and labels, which join the
+//! A task's launch settings: `cmd` or `args`, `env`, `user`, and labels, which are added to the
 //! environment.
 
 use std::collections::BTreeMap;
@@ -9,22 +9,22 @@ use crate::core::answer::Problems;
 use crate::core::json::{Fields, is_empty, kind};
 use crate::core::secret::Variable;
 
-/// Linux' MAX_ARG_STRLEN: a longer argument or variable, its NUL included, cannot be handed to any
+/// Linux' MAX_ARG_STRLEN. A longer argument or variable, including its NUL, cannot be passed to any
 /// program.
 const TEXT_LEN_MAX: usize = 128 * 1024 - 1;
 
-/// `cmd` or `args`; where an image has a program of its own, neither is needed.
+/// `cmd` or `args`. Neither is required with an image, which has its own command.
 pub(super) fn command(
     f: &mut Fields<'_>,
     has_image: bool,
     p: &mut Problems,
 ) -> (Option<String>, Option<Vec<String>>) {
-    // Forms leave an empty one behind where the image says what runs.
+    // Web forms send an empty `cmd` when the image's command should run.
     let cmd = f
         .text("cmd", p)
         .filter(|cmd| !(has_image && cmd.is_empty()));
     let args = f.texts("args", p).filter(|args| !args.is_empty());
-    // What has the wrong type was told already.
+    // A value of the wrong type was already reported.
     let given = |value: Option<&Value>| value.is_some_and(|value| !is_empty(value));
     let is_wrong = given(f.any("cmd")) || given(f.any("args"));
     match (&cmd, &args) {
@@ -64,7 +64,7 @@ pub(super) fn command(
     (cmd, args)
 }
 
-/// Refuses a text that cannot be handed to a program.
+/// Rejects a string that cannot be passed to a program.
 pub(super) fn check_text(at: &str, text: &str, p: &mut Problems) {
     if text.len() > TEXT_LEN_MAX {
         p.rule(at, too_long_text(text.len()));
@@ -73,7 +73,7 @@ pub(super) fn check_text(at: &str, text: &str, p: &mut Problems) {
     }
 }
 
-/// The path of a custom executor; empty for the agent's own.
+/// The path of a custom executor, or empty for the agent's own.
 pub(super) fn executor(f: &mut Fields<'_>, p: &mut Problems) -> String {
     let path = f
         .text("executor", p)
@@ -103,7 +103,7 @@ pub(super) fn labels(
     let mut labels = BTreeMap::new();
     for (name, value) in f.object(key, p).into_iter().flatten() {
         match value {
-            // In a task's environment a NUL stands for a secret.
+            // In a task's environment, a NUL marks the placeholder of a secret.
             Value::String(text) if text.contains('\0') => p.rule(
                 format!("{}/{name}", f.at(key)),
                 "must not contain a NUL character",
@@ -152,7 +152,7 @@ pub(super) fn env(
     env
 }
 
-/// `{"secret": NAME}` instead of a text.
+/// Parses `{"secret": NAME}` in place of a string.
 fn secret(mut f: Fields<'_>, p: &mut Problems) -> Option<String> {
     let secret = f.text("secret", p);
     if secret.is_none() {
@@ -165,7 +165,7 @@ fn secret(mut f: Fields<'_>, p: &mut Problems) -> Option<String> {
     secret
 }
 
-/// What to say of a value that had better be a text.
+/// The error message for a value that must be a string.
 fn not_quoted(value: &Value) -> String {
     let hint = match value {
         Value::Number(_) | Value::Bool(_) => format!("; write \"{value}\""),

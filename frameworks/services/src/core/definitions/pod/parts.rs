@@ -1,4 +1,4 @@
-//! The tasks of a pod's instance, one for each container, and what they come to together.
+//! The tasks of a pod's instance, one for each container, and the instance state derived from them.
 
 use allotment_framework_sdk::api::{Reason, TaskState, Update};
 use allotment_proto::allot::TaskExit;
@@ -13,27 +13,27 @@ use crate::core::check::Found;
 use crate::core::id::{AppId, InstanceId};
 use crate::core::instance::Instance;
 
-/// Characters that are kept of why a container ended.
+/// The maximum stored length of a container's termination message, in characters.
 const MESSAGE_LEN_MAX: usize = 500;
 
 /// The task of one container.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Part {
-    /// Its id.
+    /// The task's id.
     #[serde(serialize_with = "write_id", deserialize_with = "read_id")]
     pub id: TaskId,
-    /// The latest state heard.
+    /// The latest reported state.
     #[serde(serialize_with = "write_state", deserialize_with = "read_state")]
     pub state: TaskState,
-    /// Since when, in milliseconds.
+    /// The time of the last state change, in milliseconds.
     pub since: u64,
-    /// What its check found last.
+    /// The latest result of the container's check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub found: Option<Found>,
-    /// Why it ended, in words.
+    /// The termination message.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// With what it exited.
+    /// The exit code.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit_code: Option<i32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -41,7 +41,7 @@ pub struct Part {
 }
 
 impl Part {
-    /// What an instance is launched with; nothing of an app.
+    /// The tasks with which a pod's instance is launched. Empty for an app.
     pub(in crate::core) fn all_of(spec: &App, instance: &Instance, now: Timestamp) -> Vec<Self> {
         let ids = spec
             .containers()
@@ -59,12 +59,12 @@ impl Part {
         ids.map(staged).collect()
     }
 
-    /// Whether it has ended.
+    /// Whether the task is terminal.
     pub fn is_over(&self) -> bool {
         is_terminal(self.state)
     }
 
-    /// Takes in an update; whether it was news.
+    /// Applies an update, and returns whether it changed the state.
     fn on_update(&mut self, now: Timestamp, update: &Update) -> bool {
         use TaskState as S;
         let state = match (self.state, update.state) {
@@ -88,11 +88,11 @@ impl Part {
     }
 }
 
-/// The state of an instance of which some container has not ended.
+/// The state of an instance that has at least one non-terminal container.
 fn state_of(parts: &[Part]) -> TaskState {
     use TaskState as S;
     let any = |state| parts.iter().any(|part| part.state == state);
-    // The agent takes the others along, unless a container has merely finished.
+    // When a container ends other than by finishing, the agent kills the others.
     let is_ending = parts
         .iter()
         .any(|part| part.is_over() && part.state != S::TaskFinished);
@@ -108,7 +108,7 @@ fn state_of(parts: &[Part]) -> TaskState {
     found.unwrap_or(S::TaskRunning)
 }
 
-/// Of containers that all ended, the one that took the others along.
+/// Among containers that are all terminal, the one whose termination caused the others'.
 fn culprit(parts: &[Part]) -> Option<&Part> {
     parts.iter().min_by_key(|part| {
         (
@@ -120,7 +120,7 @@ fn culprit(parts: &[Part]) -> Option<&Part> {
 }
 
 impl Instance {
-    /// The number of the health check that an agent speaks of in the updates of this task.
+    /// The index of the health check whose result the agent reports in this task's updates.
     pub(in crate::core) fn health_check_of(&self, task: &TaskId) -> Option<usize> {
         if self.app.pod.is_none() {
             return self.app.agents_check();
@@ -132,7 +132,8 @@ impl Instance {
 }
 
 impl Core {
-    /// What an update says of the instance as a whole; of an app that is the same. `None`: nothing.
+    /// Converts a task's update to one for the whole instance. For an app it is unchanged. `None`
+    /// if the update has no effect.
     pub(in crate::core) fn as_a_whole(
         &mut self,
         now: Timestamp,
@@ -154,7 +155,8 @@ impl Core {
         if update.state == TaskState::TaskFinished
             && let Some(check) = check.and_then(|check| task.health.get_mut(check))
         {
-            // Nobody asks it any more, and it must not hold up the others.
+            // A finished container is no longer checked, and must not keep the instance from being
+            // healthy.
             check.on_found(now, Ok(()), true);
         }
         if task.parts.iter().all(Part::is_over) {

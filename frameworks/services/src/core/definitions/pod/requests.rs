@@ -1,4 +1,4 @@
-//! What is answered below `/v2/pods`.
+//! The handlers below `/v2/pods`.
 
 use allotment_types::Timestamp;
 use serde_json::{Value, json};
@@ -76,7 +76,7 @@ impl Core {
             .ok_or_else(|| missing("Pod", id))
     }
 
-    /// Newest first.
+    /// A pod's versions, newest first.
     fn pod_versions(&self, id: &str) -> Result<impl Iterator<Item = &App>, Answer> {
         let all = self.history.get(&self.pod(id)?.spec.id).into_iter();
         Ok(all.flat_map(|all| all.values().rev()).map(|pod| &**pod))
@@ -123,7 +123,7 @@ impl Core {
         Ok(answer.warning(&warnings))
     }
 
-    /// Kills those of these instances that are launched, and shows them as they were.
+    /// Kills those of these instances that are launched, and returns their state before the kill.
     fn kill_instances(
         &mut self,
         now: Timestamp,

@@ -1,4 +1,4 @@
-//! How pods, their instances and containers do, as Marathon prints it.
+//! The status of pods, their instances and their containers, as Marathon prints it.
 
 use allotment_framework_sdk::api::{TaskState, Update};
 use allotment_types::Timestamp;
@@ -12,11 +12,11 @@ use crate::core::instance::{Goal, Instance, Task};
 use crate::core::told::condition;
 use crate::core::{AppState, Core, ports, view};
 
-/// Ends of instances that a pod's status tells of.
+/// The number of terminated instances in a pod's status.
 const TERMINATIONS_MAX: usize = 10;
 
 impl AppState {
-    /// An instance's task has ended; of a pod that is kept for its status.
+    /// Records the termination of a pod's instance for its status. Does nothing for an app.
     pub(in crate::core) fn note_termination(
         &mut self,
         now: Timestamp,
@@ -158,7 +158,7 @@ impl Core {
         self.dated(status, part.since)
     }
 
-    /// A status with the three times that each has.
+    /// Adds the three timestamps that every status has.
     fn dated(&self, mut status: Value, changed: u64) -> Value {
         let changed = Timestamp::from_millis(changed);
         for (key, at) in [
@@ -185,7 +185,7 @@ fn word(instance: &Instance) -> &'static str {
     }
 }
 
-/// When a container of it last changed its state, in milliseconds.
+/// When one of the instance's containers last changed its state, in milliseconds.
 fn changed(instance: &Instance) -> u64 {
     let parts = instance.task.iter().flat_map(|task| &task.parts);
     parts
@@ -205,7 +205,7 @@ fn host_port(pod: &App, task: &Task, endpoint: &str) -> Option<u16> {
         .host
 }
 
-/// A launched instance as the answer to its kill has it.
+/// A launched instance as the response to its kill shows it.
 pub(super) fn killed(instance: &Instance) -> Option<Value> {
     let (pod, task) = (&instance.app, instance.task.as_ref()?);
     let tasks = pod

@@ -1,5 +1,5 @@
-//! A pod's instance in Mesos' words: a group of tasks in the default executor, which holds ports,
-//! network and volumes for all of them.
+//! Converts a pod's instance to a Mesos task group in the default executor, which holds the ports,
+//! network and volumes for all tasks.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::core::launch::add_extras;
 use crate::core::ports::{self, Port};
 use crate::core::{container_info, place};
 
-/// The executor and the tasks of a launched instance; `None` of an app.
+/// The executor and the tasks of a launched instance. `None` for an app.
 pub(in crate::core) fn group(
     instance: &Instance,
     extras: &mut Extras,
@@ -68,7 +68,7 @@ pub(in crate::core) fn group(
             &mut task.health_check,
             container.health_check.as_ref().map(|check| &check.question),
         ) {
-            // Word by word: an image need not have a shell.
+            // Pass the arguments separately, because an image may have no shell.
             wire.command = Some(exec.command.to_wire());
         }
         for (name, value) in env(whole, container, &ports) {
@@ -86,7 +86,7 @@ pub(in crate::core) fn group(
     Some((executor, tasks))
 }
 
-/// A container as if it were an app without ports.
+/// Converts a container to an app without ports.
 fn alone(common: &App, pod: &Pod, container: &PodContainer) -> App {
     let docker = container.image.as_ref().map(|image| Docker {
         image: image.id.clone(),
@@ -121,7 +121,7 @@ fn alone(common: &App, pod: &Pod, container: &PodContainer) -> App {
     app
 }
 
-/// The volume of a mount, unless it is a folder of the executor's.
+/// The host or secret volume of a mount. `None` if it is a directory of the executor.
 fn from_outside(pod: &Pod, mount: &Mount) -> Option<Volume> {
     let volume = pod
         .volumes
@@ -202,7 +202,7 @@ fn program(container: &PodContainer) -> Command {
     }
 }
 
-/// What Marathon tells a container beside what it tells apps.
+/// The variables that Marathon sets for a container in addition to those for apps.
 fn env(whole: &App, container: &PodContainer, ports: &[Port<'_>]) -> BTreeMap<String, String> {
     let mut env = BTreeMap::from([("MARATHON_CONTAINER_ID".to_owned(), container.name.clone())]);
     let asked = container.resources;

@@ -1,4 +1,4 @@
-//! What is kept for tasks that need more than comes free at once (contract: "What is kept").
+//! Accumulations for tasks that need more than is freed at one time (contract: "What is kept").
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -12,14 +12,14 @@ use super::round::{Phase, Progress, amount_for_demand};
 use super::sizes::measured;
 use super::{Agent, Client, Reference};
 
-/// An accumulation that is kept.
+/// An accumulation on one agent.
 #[derive(Debug, Clone)]
 pub(super) struct Kept {
     pub(super) agent: AgentId,
     pub(super) client: Client,
     pub(super) bundle: Amounts,
     pub(super) until: Timestamp,
-    /// What was free there when it was decided.
+    /// The agent's free resources when this was last decided.
     seen: Resources,
 }
 
@@ -36,7 +36,7 @@ impl Kept {
 }
 
 impl Reference {
-    /// Ends the accumulations whose reason is gone.
+    /// Ends the accumulations that are no longer needed.
     pub(super) fn end_accumulations(&mut self) {
         let mut left: BTreeMap<Client, Vec<(Amounts, u32)>> = BTreeMap::new();
         let mut kept = Vec::new();
@@ -75,7 +75,8 @@ impl Reference {
         }
     }
 
-    /// Where more came free since it was decided, and is not enough yet, it is decided anew.
+    /// Reviews the agent's accumulation if more was freed since the last decision and the task
+    /// still does not fit.
     pub(super) fn begin_review(&mut self, now: Timestamp, at: usize, progress: &Progress) {
         let agent = &self.agents[at];
         let free = agent.free();
@@ -95,7 +96,7 @@ impl Reference {
         }
     }
 
-    /// What nobody else took is kept on.
+    /// Restores the accumulation under review if no other client took the resources.
     pub(super) fn end_review(&mut self, now: Timestamp, at: usize) {
         if let Some((place, kept)) = self.reviewed.take() {
             let kept = Kept {
@@ -107,8 +108,8 @@ impl Reference {
         }
     }
 
-    /// Keeps the agent for somebody who is owed it before `client` is granted something. Says
-    /// whether it did.
+    /// Starts an accumulation instead of a grant to `client` if another client takes precedence.
+    /// Returns whether it did.
     pub(super) fn is_kept_for_another(
         &mut self,
         now: Timestamp,
@@ -197,7 +198,7 @@ impl Reference {
         let missing = self.missing(agent, client, size);
         let each = |name: &Name| u128::from(size[name].thousandths());
         if missing.iter().any(|(name, missing)| *missing == each(name)) {
-            // There is nothing to keep yet.
+            // There is nothing to accumulate yet.
             return false;
         }
         let mut part = 1;
@@ -254,7 +255,7 @@ impl Reference {
             let reserved = amount_for_demand(&reserved, name);
             let unreserved = all - reserved;
             let room = self.limit_room(&client.1, name).unwrap_or(u128::MAX);
-            // Limits are about scalars; nobody limits ports.
+            // Limits apply to scalars only, never to ports.
             reserved + unreserved.min(room) >= u128::from(each.thousandths())
         })
     }
@@ -280,7 +281,7 @@ fn measured_is_nothing(bundle: &Amounts) -> bool {
     measured(bundle).is_empty()
 }
 
-/// Whether one bundle is there.
+/// Whether the resources contain one bundle.
 pub(super) fn holds_bundle(resources: &Resources, bundle: &Amounts) -> bool {
     let mut bundle = bundle.iter();
     bundle.all(|(name, each)| amount_for_demand(resources, name) >= u128::from(each.thousandths()))

@@ -1,12 +1,14 @@
-//! The module `drf` once more, slow and obviously right, written from `docs/design/allocation.md`
-//! alone: no index, no cache, no news. Every question is answered by walking over plain lists.
+//! A slow, obviously correct reimplementation of the module `drf`, written only from
+//! `docs/design/allocation.md`.
 //!
-//! - here: the facts, and what each of them ends.
-//! - [`round`]: a round, and what of an agent a client may be granted.
+//! It has no indexes, caches or change tracking; every query scans plain lists.
+//!
+//! - this file: the inputs, and the state that each one clears.
+//! - [`round`]: a round, and the resources of an agent that a client may be granted.
 //! - [`order`]: shares and the order of clients.
 //! - [`quota`]: consumption, limits, headroom.
-//! - [`accumulation`]: what is kept for tasks that need more than comes free at once.
-//! - [`sizes`]: what clients wait for.
+//! - [`accumulation`]: resources set aside for tasks that need more than is freed at one time.
+//! - [`sizes`]: the task sizes that clients wait for.
 //! - [`ratio`]: ratios that no amount or weight can overflow.
 
 mod accumulation;
@@ -29,30 +31,31 @@ use self::accumulation::Kept;
 /// A framework in one of its roles.
 pub(crate) type Client = (FrameworkId, Role);
 
-/// The most returned bundles that are remembered of a client.
+/// The maximum number of declined bundles remembered per client.
 const RETURNED_MAX: usize = 16;
 
-/// The most filters of a client on one agent.
+/// The maximum number of filters per client and agent.
 const FILTERS_MAX: usize = 16;
 
 #[derive(Debug, Clone, Default)]
 struct ClientState {
     spec: RoleSpec,
-    /// Its `count` is what is left.
+    /// Its `count` is the remaining number of bundles.
     demand: Option<Demand>,
     pending: Option<Vec<Pending>>,
     learned: sizes::Learned,
     grants: u64,
-    /// Fruitless returns in a row.
+    /// The number of consecutive unused offers.
     fruitless: u32,
     counted_since_round: bool,
-    /// What it returned in the row, and until when it steps aside from that; in order of time.
+    /// The bundles declined in this streak, oldest first, each with the end of its
+    /// deprioritization.
     returned: Vec<(BTreeMap<Name, u128>, Timestamp)>,
     cooling_until: Option<Timestamp>,
 }
 
 impl ClientState {
-    /// The row of fruitless returns ends, and stepping aside with it.
+    /// Resets the decline streak, which ends the deprioritization.
     fn end_row(&mut self) {
         self.fruitless = 0;
         self.returned.clear();
@@ -86,15 +89,17 @@ struct Agent {
     id: AgentId,
     registration: u64,
     active: bool,
-    /// Its `used` is empty; `held` goes on from there.
+    /// Its `used` is empty; `held` tracks the allocations.
     spec: AgentSpec,
     held: BTreeMap<Client, Resources>,
-    /// Nothing new is kept here before this, and how often in a row nothing came of it.
+    /// The earliest time for a new accumulation, and the number of consecutive ones that timed out
+    /// here.
     paused: (Timestamp, u32),
-    /// To whom what had been kept was granted, until it answers.
+    /// The client and size of the last granted accumulation, until that client responds.
     granted_kept: Option<(Client, Amounts)>,
     unavailability: Option<Unavailability>,
-    /// Who was asked to leave, and when each may be asked again; `None`: not answered yet.
+    /// The frameworks that were sent an inverse offer, and when each may be sent another. `None`
+    /// means unanswered.
     asked: BTreeMap<FrameworkId, Option<Timestamp>>,
 }
 
@@ -113,7 +118,7 @@ impl Agent {
         }
     }
 
-    /// Takes back what is held of it, and says what that was.
+    /// Releases the part of `resources` that the client holds, and returns it.
     fn take_back(&mut self, client: &Client, resources: &Resources) -> Resources {
         let Some(held) = self.held.get_mut(client) else {
             return Resources::EMPTY;
@@ -152,7 +157,7 @@ struct Filter {
     until: Timestamp,
 }
 
-/// How many grants a role received since its node came to be.
+/// The grants that a role has received since its node was created.
 #[derive(Debug, Clone, Copy, Default)]
 struct Node {
     subtree: u64,
@@ -166,7 +171,7 @@ pub(crate) struct Reference {
     /// By registration.
     agents: Vec<Agent>,
     registrations: u64,
-    /// Behind the agent that was granted last.
+    /// The registration number after that of the most recently granted agent.
     turn: u64,
     rounds: u64,
     paused: bool,
@@ -176,7 +181,7 @@ pub(crate) struct Reference {
     quotas: BTreeMap<Role, Quota>,
     nodes: BTreeMap<Role, Node>,
     accumulations: Vec<Kept>,
-    /// What was kept on the agent where it is being decided anew, and its place in `accumulations`.
+    /// The accumulation under review, with its index in `accumulations`.
     reviewed: Option<(usize, Kept)>,
 }
 
@@ -210,7 +215,7 @@ impl Reference {
             })
     }
 
-    /// Everybody subscribed to anything.
+    /// All subscribed clients.
     fn clients(&self) -> Vec<Client> {
         let frameworks = self.frameworks.iter();
         frameworks
@@ -222,7 +227,7 @@ impl Reference {
         self.agents.iter_mut().find(|agent| agent.id == *id)
     }
 
-    /// What every fact may have ended or begun: nodes of the role tree, and accumulations.
+    /// Updates the derived state after any input: role tree nodes and accumulations.
     fn settle(&mut self) {
         let held = self.agents.iter().flat_map(|agent| agent.held.keys());
         let referring: BTreeSet<Role> = self
@@ -612,7 +617,7 @@ impl Allocator for Reference {
 }
 
 impl Reference {
-    /// What was kept for what the client said ends when it says nothing any more.
+    /// Ends the client's accumulations if it has neither a demand nor pending tasks any more.
     fn end_unless_said(&mut self, client: &Client) {
         if self
             .client(client)
@@ -629,7 +634,7 @@ impl Reference {
             .retain(|accumulation| accumulation.agent != *id);
     }
 
-    /// Every instant at which something ends by time, the first one first.
+    /// All expiry times, in ascending order.
     pub(crate) fn deadlines(&self) -> Vec<Timestamp> {
         let clients = self.frameworks.values().flat_map(|f| f.clients.values());
         let again = self.agents.iter().flat_map(|agent| agent.asked.values());
@@ -658,7 +663,8 @@ impl Reference {
         self.end_accumulations_by_time(now);
         let running = |until: &Timestamp| now < *until;
         for agent in &mut self.agents {
-            // Who may be asked again is as one who was never asked.
+            // A framework that may get another inverse offer is treated like one that never got
+            // any.
             agent
                 .asked
                 .retain(|_, again| again.as_ref().is_none_or(running));

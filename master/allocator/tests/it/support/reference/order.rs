@@ -10,7 +10,7 @@ use super::ratio::Ratio;
 use super::sizes::measured;
 use super::{Client, Reference};
 
-/// What competes where the ways of two clients through the tree part.
+/// The entity that competes for a client at the point where two clients' paths in the tree diverge.
 #[derive(Debug, Clone)]
 pub(super) enum Side {
     /// One of the clients of a role.
@@ -28,7 +28,7 @@ impl Side {
     }
 }
 
-/// What competes below a node of the role tree.
+/// A competitor below a node of the role tree.
 #[derive(Debug, Clone)]
 pub(super) enum Sibling {
     /// A role with everything below it.
@@ -46,7 +46,7 @@ impl Sibling {
     }
 }
 
-/// What siblings, or clients of one role, are ordered by.
+/// The sort key of sibling roles, and of the clients of one role.
 #[derive(Debug)]
 struct Standing {
     share: Ratio,
@@ -134,7 +134,7 @@ impl Reference {
         }
     }
 
-    /// Where the ways of two clients part.
+    /// The two competitors at the point where the clients' paths diverge.
     pub(super) fn sides(&self, a: &Client, b: &Client) -> (Side, Side) {
         if a.1 == b.1 {
             return (Side::Client(a.clone()), Side::Client(b.clone()));
@@ -165,8 +165,8 @@ impl Reference {
         standing(a).cmp(&standing(b))
     }
 
-    /// The share of the client's side if it held what is promised to it, and `more`. What was
-    /// promised to the client later than what is being decided anew does not count.
+    /// The share that the client's side would have with its accumulations and `more` added. The
+    /// client's accumulations that are newer than the one under review are excluded.
     pub(super) fn share_with_promised(
         &self,
         client: &Client,
@@ -201,7 +201,7 @@ impl Reference {
         self.dominant(&held)
     }
 
-    /// The dominant share of what the clients that `counts` picks hold.
+    /// The dominant share of the allocations of the clients that `counts` selects.
     pub(super) fn share_of(&self, counts: impl Fn(&Client) -> bool) -> Ratio {
         let mut held: BTreeMap<&Name, u128> = BTreeMap::new();
         for agent in &self.agents {
@@ -212,7 +212,7 @@ impl Reference {
         self.dominant(&held)
     }
 
-    /// The largest part of what the cluster has, of names that count.
+    /// The largest fraction of the cluster's total, over the resources that count in shares.
     pub(super) fn dominant<N: std::borrow::Borrow<Name>>(&self, held: &BTreeMap<N, u128>) -> Ratio {
         let excluded = &self.settings.common.share_excluded;
         let mut cluster: BTreeMap<&Name, u128> = BTreeMap::new();
@@ -238,7 +238,7 @@ impl Reference {
     }
 }
 
-/// The role and those above it, from the top.
+/// The role's path, from the top-level ancestor down to the role.
 fn downwards(role: &Role) -> Vec<Role> {
     let mut path: Vec<Role> = role.path().collect();
     path.sort_by_key(|role| role.as_str().len());

@@ -110,8 +110,8 @@ impl Reference {
         self.unsatisfied(role, name).max(of_children)
     }
 
-    /// What is available of `name` beyond what must stay so; whatever there is, when nothing
-    /// must.
+    /// The available amount of `name` beyond the headroom for guarantees. Unrestricted if no
+    /// headroom is required.
     pub(super) fn spare(&self, name: &Name) -> u128 {
         let required = self.required(name);
         if required == 0 {

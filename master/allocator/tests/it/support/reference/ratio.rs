@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use allotment_allocator::Share;
 
-/// `numerator / denominator`; nothing of nothing is 0.
+/// `numerator / denominator`, where 0 / 0 counts as 0.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Ratio {
     pub(crate) numerator: u128,

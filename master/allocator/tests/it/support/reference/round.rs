@@ -1,4 +1,5 @@
-//! A round, and what of an agent a client may be granted (contract: "A round", "Bundles").
+//! A round, and the resources of an agent that a client may be granted (contract: "A round",
+//! "Bundles").
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,11 +23,11 @@ pub(super) enum Phase {
 pub(super) struct Progress {
     allocations: Vec<Allocation>,
     shared: BTreeSet<(AgentId, Name, Lot)>,
-    /// An accumulation ended, so that others may have what it kept.
+    /// Whether an accumulation ended, which makes its resources available to others.
     accumulation_ended: bool,
 }
 
-/// What a client is granted of an agent, and how many bundles of its demand that is.
+/// The resources granted to a client on an agent, and the number of demand bundles in them.
 #[derive(Debug)]
 pub(super) struct Bundle {
     resources: Resources,
@@ -59,7 +60,7 @@ impl Reference {
         }
     }
 
-    /// The agents to visit, as places in `agents`.
+    /// The agents to visit, as indexes into `agents`.
     fn candidates(&self) -> Vec<usize> {
         let mut candidates: Vec<usize> = (0..self.agents.len())
             .filter(|at| self.agents[*at].active && !self.agents[*at].free().is_empty())
@@ -250,8 +251,8 @@ impl Reference {
         })
     }
 
-    /// Rules 1 and 2: what of `resources` the client can have at all; `None`: nothing of this
-    /// agent.
+    /// Rules 1 and 2: the part of `resources` that the client may use. `None` if the agent is
+    /// excluded.
     pub(super) fn open_to(
         &self,
         client: &Client,
@@ -289,7 +290,7 @@ impl Reference {
         }))
     }
 
-    /// What phase 1 asks of a bundle.
+    /// Whether the bundle counts towards an unsatisfied guarantee, as phase 1 requires.
     fn keeps_a_promise(&self, role: &Role, bundle: &Resources) -> bool {
         let unreserved = bundle
             .iter()
@@ -363,7 +364,7 @@ impl Reference {
     }
 }
 
-/// What is left where the unreserved amounts and non-scalars are kept for another.
+/// The remainder when unreserved amounts and non-scalars are accumulated for another client.
 fn without_unreserved(some: &Resources) -> Resources {
     collect(some.iter().filter(|(_, lot, value)| {
         !is_unreserved_amount(lot, value)
@@ -377,7 +378,7 @@ fn collect<'a>(parts: impl Iterator<Item = (&'a Name, &'a Lot, &'a Value)>) -> R
     })
 }
 
-/// Fills scalars in their order up to `most`; what cannot be chopped is taken whole or left.
+/// Takes scalars in order up to `most`. An indivisible lot is taken whole or skipped.
 fn fill<'a>(parts: impl Iterator<Item = (&'a Name, &'a Lot, &'a Value)>, most: u128) -> Resources {
     let mut left = most;
     let mut filled = Resources::EMPTY;
@@ -432,7 +433,7 @@ fn bundles_in(resources: &Resources, demand: &Demand) -> u32 {
     u32::try_from(most).expect("no more than the count")
 }
 
-/// `count` bundles taken of `resources`, which hold them.
+/// Takes `count` bundles from `resources`, which must contain them.
 fn taken_of(resources: &Resources, bundle: &Amounts, count: u32) -> Resources {
     let mut taken = Resources::EMPTY;
     for (name, each) in bundle {
@@ -464,7 +465,7 @@ fn taken_of(resources: &Resources, bundle: &Amounts, count: u32) -> Resources {
     taken
 }
 
-/// The largest part of a scalar of the agent that is not free.
+/// The agent's utilization: the largest allocated fraction of any scalar.
 fn used(agent: &Agent) -> Ratio {
     let free = agent.free();
     let mut totals: BTreeMap<&Name, u128> = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! What clients wait for (contract: "What is kept", "Which size").
+//! The task sizes that clients wait for (contract: "What is kept", "Which size").
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::accumulation::holds_bundle;
 use super::ratio::Ratio;
 use super::{Agent, Client, ClientState, Reference, holds};
 
-/// What a client that says nothing tells by what it does.
+/// The task sizes inferred for a client that reports none.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Learned {
     pub(super) ended: Vec<Sizes>,
@@ -20,7 +20,7 @@ pub(super) struct Learned {
 /// Thousandths by name.
 type Sizes = BTreeMap<Name, u128>;
 
-/// Tasks that wait: each size once, none of nothing.
+/// Merges pending tasks of equal size and drops empty ones.
 pub(super) fn merged(pending: Vec<Pending>) -> Vec<Pending> {
     let mut merged: Vec<Pending> = Vec::new();
     for mut tasks in pending {
@@ -53,7 +53,7 @@ fn amounts(size: &Sizes) -> Amounts {
 }
 
 impl ClientState {
-    /// What it says that it waits for, each size with how many; `None`: it says nothing.
+    /// The pending tasks that it reported, as sizes with counts. `None` if it reports nothing.
     pub(super) fn said(&self) -> Option<Vec<(Amounts, u32)>> {
         if let Some(demand) = &self.demand {
             let mut bundle = demand.bundle.clone();
@@ -84,7 +84,7 @@ impl ClientState {
 }
 
 impl Reference {
-    /// What the client would start on the agent if it could.
+    /// The size of the task that the client would launch on the agent.
     pub(super) fn waits_for(
         &self,
         now: Timestamp,
@@ -112,7 +112,7 @@ impl Reference {
         (holds(&total, size) && (!tries || ours.count() == 0)).then(|| amounts(size))
     }
 
-    /// What a client that says nothing seems to need.
+    /// The inferred task size of a client that reports none.
     fn seems_to_need<'a>(&self, now: Timestamp, state: &'a ClientState) -> Option<&'a Sizes> {
         if state.said().is_some() {
             return None;
@@ -160,7 +160,8 @@ impl Reference {
         learned.next = None;
     }
 
-    /// A fruitless return of what was `kept` for the client, or of something else.
+    /// Learns from an unused offer. `kept` is true if the offer was an accumulation for this
+    /// client.
     pub(super) fn learn_declined(
         &mut self,
         now: Timestamp,

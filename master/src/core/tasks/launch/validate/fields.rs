@@ -1,7 +1,8 @@
-//! The fields of a task or executor that are invalid in Mesos, or that no agent would honour.
+//! Rejects the fields of a task or executor that are invalid in Mesos, or that no agent would
+//! honour.
 //!
-//! An error is a clause that begins with the field's path. Agents check again what they run
-//! themselves, but they pass the tasks of custom executors on unread.
+//! An error is a clause that begins with the field's path. Agents validate the tasks that they run
+//! themselves again, but forward the tasks of custom executors unchecked.
 
 use allotment_proto::convert::variable_from_wire;
 use allotment_proto::mesos::{self, check_info, health_check, volume};
@@ -163,7 +164,7 @@ fn probe(field: &str, is_complete: bool, times: &[(&str, f64)]) -> Result<(), La
     }
 }
 
-/// The first of these fields that is set wrongly, with what is wrong.
+/// Returns an error for the first of these fields that is invalid.
 fn first(
     prefix: &str,
     faults: &[(bool, &'static str, &'static str)],

@@ -6,7 +6,7 @@ use allotment_proto::mesos::{self, agent_info::Feature};
 use super::error::LaunchFieldError;
 use crate::core::agents::agent::Agent;
 
-/// What a container belongs to.
+/// The kind of task or executor that a container belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Owner {
     /// A task in a group of the default executor.
@@ -49,7 +49,7 @@ pub(super) fn check(
     Ok(())
 }
 
-/// Such a task may borrow the resources of its group.
+/// Whether the task is an init task, which may borrow the resources of its group.
 pub(super) fn is_init(info: &mesos::TaskInfo) -> bool {
     let lifecycle = info.container.as_ref().and_then(|c| c.lifecycle.as_ref());
     lifecycle.is_some_and(|own| own.stage() == Stage::Init)

@@ -1,4 +1,4 @@
-//! What must hold between the parts of a pod.
+//! Validation across the containers and volumes of a pod.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,10 +6,12 @@ use crate::core::answer::Problems;
 use crate::core::app::App;
 use crate::core::parse::ports::PORTS_MAX;
 
-/// The most containers, and the most volumes: an agent mounts no more into one container.
+/// The maximum number of containers, and of volumes. An agent mounts no more volumes into one
+/// container.
 const PARTS_MAX: usize = 64;
 
-/// Bytes of a pod's id and a container's name together, so that a task's id has at most 255.
+/// The maximum combined length of a pod's id and a container's name, so that a task id has at most
+/// 255 bytes.
 const NAMES_LEN_MAX: usize = 198;
 
 pub(super) fn check(whole: &App, p: &mut Problems) {
@@ -71,7 +73,7 @@ fn unique<'a>(at: &str, what: &str, mut names: impl Iterator<Item = &'a String>,
     }
 }
 
-/// The containers have one network, so a port is one container's.
+/// The containers share one network, so each port can belong to only one of them.
 fn check_ports(whole: &App, p: &mut Problems) {
     let mut taken = BTreeMap::new();
     for container in whole.containers() {
